@@ -9,7 +9,7 @@ set -eu
 if link=$(weft ui 2>/dev/null); then
     WEFT_COORDINATOR=${link%%/ui#*}
     WEFT_COORDINATOR=${WEFT_COORDINATOR%/ui}
-    case $link in *'#token='*) WEFT_TOKEN=${WEFT_TOKEN:-${link#*#token=}} ;; esac
+    case $link in *'#token='*) WEFT_TOKEN=${WEFT_TOKEN:-$(weft secret token)} ;; esac
 fi
 at=${WEFT_COORDINATOR:-http://127.0.0.1:8080}
 

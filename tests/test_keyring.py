@@ -69,3 +69,9 @@ def test_new_secret_takes_the_machines_key_and_a_sender_with_the_old_secret(tmp_
 def test_shared_temporary_directory_gets_no_key(tmp_path):
     tmp_path.chmod(0o1777)
     assert (open_machine_key(tmp_path), list(tmp_path.iterdir())) == (None, [])
+
+
+def test_old_secret_is_kept_when_the_variable_has_the_new_one_already(tmp_path):
+    config.keep_secret(tmp_path, OLD.decode())
+    assert config.adopt_secret({"WEFT_SECRET": NEW.decode()}, tmp_path, NEW)
+    assert config.find_keyring({}, tmp_path) == STEPS[-1]

@@ -118,3 +118,12 @@ async def test_memory_is_summed_by_reported_user(client):
         ("ada@lab.org", ["two", "one"], 5),
         ("_b__", ["h" * 64], 4),
     ]
+
+
+@pytest.mark.coordinator(machine_key=WRITER.public.hex())
+async def test_rotation_forgets_planted_coordinators(client):
+    planted = {"address": "https://planted.invalid"}
+    assert (await client.ok("POST", "/coordinators", planted))["coordinators"] == [planted["address"]]
+    await client.ok("POST", "/secret/rotation", order())
+    await client.ok("POST", "/secret/reports", report(WRITER, node_id=None))
+    assert (await client.ok("POST", "/coordinators", planted))["coordinators"] == []

@@ -71,7 +71,7 @@ def test_data_plane_follows_whatever_the_token(secret: bytes, is_member: bool) -
 
 def test_stored_setting_applies_to_its_own_secret_only(secret: bytes, tmp_path: Path) -> None:
     config.store_encryption(tmp_path, secret, is_on=True)
-    own, other = CoordinatorEncryption(URL), CoordinatorEncryption(URL, b"another")
+    own, other = CoordinatorEncryption(URL), CoordinatorEncryption(URL, keyring=lambda: Keyring((b"another",)))
     assert (own.needs_probe(request_with(http_token(secret))), own.wraps(URL)) == (False, True)
     assert (other.needs_probe(request_with(http_token(b"another"))), other.wraps(URL)) == (True, False)
 

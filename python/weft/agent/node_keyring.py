@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from weft import config
+from weft.coordinator_client.own_actor import own_actor
 from weft.dataplane.encryption import update_keyring
 from weft.keys.keeper import KeyringKeeper, Send
 from weft.keys.machine_key import open_machine_key
@@ -76,6 +77,7 @@ class NodeKeyring:
             keyring=keyring,
             key=key,
             apply=self._apply,
+            actor=own_actor(),
             from_environment=config.is_secret_given(self._env),
             node_id=self._node_id,
         )

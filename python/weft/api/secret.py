@@ -22,6 +22,7 @@ class KeyringReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     node_id: NodeIdText | None = None
     address: Annotated[str, Meta(max_length=512)] = ""
     key: KeyText
+    actor: Annotated[str, Meta(max_length=256)] = ""
     from_environment: bool = False
     phase: Phase
     proof: Hex
@@ -55,7 +56,6 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     status: Literal["online", "offline", "removed"]
     address: str = ""
-    hostname: str = ""
     held_bytes: int = 0
     key: KeyText | None = None
     since_ms: int | None = None
@@ -65,14 +65,15 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
 class SecretStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The last rotation, the keys that may order one, and the holders of the secret.
 
-    `borrowers` are the hosts of the programs that have a region attached. `committee` has the writer's WEFT_PEERS.
+    `borrowers` have used a region in the last hour, as `USER@HOST`; null stands for clients that report no name.
+    `committee` has the writer's WEFT_PEERS.
     """
 
     rotation: Rotation | None
     writer: str
     writer_keys: list[str]
     holders: list[Holder]
-    borrowers: list[str] = []
+    borrowers: list[str | None] = []
     committee: list[str] = []
 
 

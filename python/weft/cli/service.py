@@ -22,6 +22,7 @@ from weft.cli.up.command import start_in_background, up_options
 from weft.cli.up.joining import Flags, check_invitation, is_here, parse_flags, remembered
 from weft.cli.up.leaving import keep_region_memory, leave_cluster
 from weft.cli.up.lock import running_node, running_pid
+from weft.cli.up.rejoining import readmit
 from weft.model.errors import Misconfigured
 
 UNIT: Final = "weft.service"
@@ -53,6 +54,8 @@ def install(
         invited = parse_flags(flags)
         # Without systemd, this fails before anything has changed.
         _systemctl("daemon-reload")
+        if invited is not None:
+            readmit(directory, invited, name)
         _make_room(directory, invited)
         path = _unit_folder() / UNIT
         before = {one: one.read_bytes() if one.exists() else None for one in (path, directory / SETTINGS_FILE)}

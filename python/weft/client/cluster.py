@@ -24,17 +24,17 @@ from weft.client.pickled_address import Origin, origin_of, url_from
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_room
-from weft.client.security import configure_tls, secret_bytes
+from weft.client.security import configure_tls, current_secret, secret_bytes
 from weft.client.session import Session
 from weft.client.transfers.member import Member, join
 from weft.coordinator_client.coordinator_api import PATIENCE_S
+from weft.coordinator_client.followed_keyring import FollowedKeyring
 from weft.coordinator_client.http import SyncHttpxHttp
 from weft.coordinator_client.remembered_url import RememberedUrlHttp
 from weft.coordinator_client.token_source import TokenSource
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.model.durations import milliseconds_of, seconds_of
 from weft.model.errors import BadArgument, InvalidField, RegionNotFound, WeftError
-from weft.model.grant import http_token
 from weft.model.ids import parse_region_name
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import parse_size
@@ -85,9 +85,10 @@ def connect(
     config.clean_native_settings(os.environ)
     configure_tls(os.environ)
     key = secret_bytes(secret)
-    tokens = TokenSource(http_token(key) if token is None and key is not None else token)
+    followed = None if key is None else FollowedKeyring(os.environ, key)
+    tokens = TokenSource(token, followed)
     base_url, *others = config.coordinator_urls(os.environ, url)
-    open_http = partial(SyncHttpxHttp, secret=key)
+    open_http = partial(SyncHttpxHttp, keyring=None if followed is None else followed.now)
     cluster = Cluster(
         RememberedUrlHttp(base_url, open_http) if url is None and not others else open_http(base_url, *others),
         url=base_url,
@@ -401,4 +402,4 @@ def _reconnect(
         holder = None  # Earlier versions pickled the default name too.
     first, *others = config.coordinator_urls(os.environ, url)
     url = ",".join([first if origin is None else url_from(origin, first), *others])
-    return connect(url, secret=secret, token=token, holder=holder, patience_s=patience_s)
+    return connect(url, secret=current_secret(secret), token=token, holder=holder, patience_s=patience_s)

@@ -1,5 +1,6 @@
 """Reads the secret and the TLS certificates that protect connections."""
 
+import os
 from collections.abc import Mapping
 
 from weft import config
@@ -27,6 +28,12 @@ def secret_bytes(secret: str | bytes | None) -> bytes | None:
             "secret is empty; pass the cluster's secret (`weft join` says where it is), or None to look it up"
         )
     return known
+
+
+def current_secret(stored: str | bytes | None) -> bytes | None:
+    """A secret that a program gave earlier, or its successor if this machine has received one since."""
+    known = secret_bytes(stored)
+    return None if known is None else config.read_keyring(config.keyring_directory(os.environ), known).current
 
 
 def configure_tls(env: Mapping[str, str]) -> tuple[str, ...] | None:

@@ -57,6 +57,7 @@ class Session(Closeable):
         self.outage_timeout_s = outage_timeout_s
         self._url, self._others = url, others
         self._keyring = None if secret is None else FollowedKeyring(os.environ, secret)
+        self._is_secret_given = secret is not None
         self._holder = holder
         self._clock = clock or SyncSystemClock()
         self._chance = chance or system_chance()
@@ -93,12 +94,19 @@ class Session(Closeable):
     @property
     def secret(self) -> bytes:
         """The cluster's secret. Raises Misconfigured with the places that were searched."""
-        return (self._keyring or FollowedKeyring(os.environ, config.require_secret(os.environ))).now().current
+        if self._keyring is None or not self._is_secret_given:
+            self._keyring = FollowedKeyring(os.environ, config.require_secret(os.environ))
+        return self._keyring.now().current
+
+    def follow_secret(self) -> None:
+        """Notice a rotation, for a caller that may send no request to the coordinator for a long time."""
+        if self._keyring is not None:
+            self._keyring.now()
 
     @property
     def _secret(self) -> bytes | None:
         """The same if the program has given one."""
-        return None if self._keyring is None else self.secret
+        return self.secret if self._is_secret_given else None
 
     def caller(self) -> Endpoint:
         """The endpoint used to reach nodes. Created on first use."""

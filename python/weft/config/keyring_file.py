@@ -40,8 +40,8 @@ def read_keyring(directory: Path | None, secret: bytes) -> Keyring:
 def update_keyring(directory: Path, secret: bytes, change: Callable[[Keyring], Keyring]) -> Keyring:
     """Change that keyring durably, and the file `secret` with it. Raises `Misconfigured`."""
     with locked_directory(directory):
-        old, owner = read_keyring(directory, secret), service_user(directory)
-        if (new := change(old)) != old:
+        new, owner = change(read_keyring(directory, secret)), service_user(directory)
+        if new != _read_stored(directory, secret):
             replace_private_file(keyring_path(directory, secret), new.encode(), owner=owner)
         if (kept := _kept_secret(directory)) != new.current and kept in new.secrets:
             replace_private_file(directory / SECRET_FILE, new.current + b"\n", owner=owner)

@@ -49,7 +49,7 @@ from weft.coordinator.committee.vault import FOLDER, FileVault, MemoryVault
 from weft.coordinator.encryption import EncryptionNotice
 from weft.coordinator.keyring_task import KeyringTask
 from weft.coordinator.limits import Limits, limits_of
-from weft.coordinator.listener_keys import follow_keys, own_tokens
+from weft.coordinator.listener_keys import follow_keys
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
@@ -227,7 +227,7 @@ def _assemble(
         secret=keys,
         machine_key=None if machine_key is None else machine_key.public.hex(),
         name=f"{socket.gethostname()}:{os.getpid()}",
-        tokens=own_tokens(settings),
+        tokens=settings.tokens,
         home=not profile.cloud,
         cluster_name=profile.cluster_name,
         loopback_exempt=profile.loopback_exempt,
@@ -326,7 +326,7 @@ def _start_watchers(settings: CoordinatorSettings, coordinator: Coordinator, log
     loop.add_signal_handler(signal.SIGHUP, lambda: log.info("SIGHUP has no effect: LLORCH_API_TOKEN_FILE is not set"))
     if settings.token_file is not None:
         check = partial(check_tokens, settings.host, settings.profile)
-        tokens = TokenFile(coordinator.gate, own_tokens(settings), settings.token_file, log, check)
+        tokens = TokenFile(coordinator.gate, settings.tokens, settings.token_file, log, check)
         tokens.check_file()
         loop.add_signal_handler(signal.SIGHUP, lambda: tokens.check_file(always=True))
         tasks.append(start_background("watching the token file", tokens.watch))

@@ -318,7 +318,7 @@ class Coordinator:
                 operations[name] = getattr(handlers, name)
         return Service(
             routes=ROUTES,
-            handlers=answer_from_state(operations, self.writer),
+            handlers=answer_from_state(self.rotation.borrowers.watch(operations), self.writer),
             gate=self.gate,
             position=lambda: self.writer.state.marks.position,
             mint_request_id=self._ids.mint_request_id,

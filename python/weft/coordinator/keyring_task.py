@@ -10,6 +10,7 @@ from weft.coordinator.app import Coordinator
 from weft.coordinator_client.call import ApiCall, as_request, parse
 from weft.coordinator_client.encryption import CoordinatorEncryption
 from weft.coordinator_client.interfaces import AsyncHttp
+from weft.coordinator_client.own_actor import own_actor
 from weft.keys.keeper import KeyringKeeper
 from weft.model.errors import BadMessage, Misconfigured, Unreachable, WeftError
 from weft.model.grant import http_token
@@ -40,6 +41,7 @@ class KeyringTask:
             keyring=settings.keyring,
             key=key,
             apply=lambda stored: coordinator.keys.follow(coordinator.writer.state, stored),
+            actor=own_actor(),
             from_environment=not settings.is_secret_kept,
             address=coordinator.coordinators.address,
         )

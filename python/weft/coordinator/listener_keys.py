@@ -1,6 +1,5 @@
 """Keeps the HTTP server's certificate and derived tokens in step with the keyring."""
 
-from weft.config import CoordinatorSettings
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.tls_context import server_context
 from weft.model.grant import http_token
@@ -9,19 +8,13 @@ from weft.serve import Gate
 from weft.serve.server import HttpServer
 
 
-def own_tokens(settings: CoordinatorSettings) -> tuple[str, ...]:
-    """The configured tokens, without any that is derived from a secret and must retire with it."""
-    derived = set(map(http_token, settings.keyring.secrets))
-    return tuple(token for token in settings.tokens if token not in derived)
-
-
 def follow_keys(keys: ClusterKeys, server: HttpServer, gate: Gate, *, needs_token: bool) -> None:
     """Apply the keyring now and after each change."""
 
     def apply(keyring: Keyring) -> None:
         server.tls = server_context(keyring.presented)
         if needs_token:
-            gate.accept(map(http_token, keyring.accepted), "secret")
+            gate.rotate(map(http_token, keyring.accepted), map(http_token, {*keyring.secrets} - {*keyring.accepted}))
             if keyring.phase is Phase.RETIRE:
                 server.disconnect_unless(gate.knows)
 

@@ -36,19 +36,16 @@ class CoordinatorEncryption:
     def __init__(
         self,
         url: str,
-        secret: bytes | None = None,
         *,
         keyring: Callable[[], Keyring | None] | None = None,
         env: Mapping[str, str] = os.environ,
     ) -> None:
-        """`secret` is the one that the program gave. Raises `Misconfigured`.
-
-        `keyring` is for a member that keeps its own, whatever its token. Other processes follow the file.
-        """
-        self._keyring = keyring or (None if secret is None else FollowedKeyring(env, secret).now)
-        self._derived_headers = set[str]() if secret is None else {_header_of(secret)}
+        """`keyring` is that of a node, or of a secret that the program gave. Raises `Misconfigured`."""
+        self._keyring = keyring
+        self._derived_headers = set[str]()
         """The Authorization headers of the secrets that were valid while this client has existed."""
-        self._url, self._secret, self._env = url, secret, dict(env)
+        self._secret: bytes | None = None
+        self._url, self._env = url, dict(env)
         self._given = config.given_encryption(self._env)
         self._is_local = config.is_loopback(urlsplit(url).hostname or "")
         self._is_https = url.lower().startswith("https://")

@@ -22,6 +22,7 @@ from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response,
 from weft.coordinator_client.own_actor import own_actor
 from weft.model.actor import ACTOR_HEADER
 from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
+from weft.model.keyring import Keyring
 from weft.model.url_redaction import redact
 from weft.runtime.http_pool import HttpPool
 from weft.runtime.https import causes_of, common_authorities, tls_failure
@@ -57,13 +58,17 @@ class SyncHttpxHttp:
     """
 
     def __init__(
-        self, url: str, *others: str, transport: httpx.BaseTransport | None = None, secret: bytes | None = None
+        self,
+        url: str,
+        *others: str,
+        transport: httpx.BaseTransport | None = None,
+        keyring: Callable[[], Keyring] | None = None,
     ) -> None:
         """`others` are further coordinators of the same cluster."""
         self._failover = Failover((url, *others))
         self._url = url
         self._transport = transport
-        self._encryption = CoordinatorEncryption(url, secret)
+        self._encryption = CoordinatorEncryption(url, keyring=keyring)
         self._pools: dict[_Security, httpx.Client] = {}
         self._stream_owners: dict[httpx.Response, int] = {}
         self._thread = _ThreadState()

@@ -29,6 +29,7 @@ class KeyringKeeper:
     keyring: Keyring
     key: SigningKey | None
     apply: Callable[[Keyring], None]
+    actor: str
     from_environment: bool
     node_id: NodeId | None = None
     address: str = ""
@@ -59,6 +60,7 @@ class KeyringKeeper:
             node_id=own.node_id,
             address=self.address,
             key=own.key,
+            actor=self.actor,
             from_environment=self.from_environment,
             phase=phase,
             # A first secret may be a password, which a published proof would expose to guessing.

@@ -4,6 +4,7 @@ Nothing here is secret. docs/security.md has the threat model.
 """
 
 import hashlib
+import re
 from typing import Annotated, Final, TypeAlias
 
 import msgspec
@@ -21,6 +22,7 @@ KEYS_PER_NAME_MAX: Final = 4
 MACHINES_MAX: Final = 65_536
 """Several times the largest cluster. Each rotation forgets the machines that it leaves out."""
 WRITER_KEYS_MAX: Final = 16
+FINGERPRINT: Final = re.compile(r"[0-9a-f]{5}(-[0-9a-f]{5}){3}")
 
 
 def fingerprint(key: str) -> str:

@@ -43,7 +43,8 @@ class Gate:
         self._digests: list[bytes] = []
         self._spelt: list[tuple[bytes, str]] = []
         self._read_only: list[bytes] = []
-        self._by_source: dict[str, tuple[str, ...]] = {}
+        self._derived: tuple[str, ...] = ()
+        self._retired = frozenset[str]()
         self._exempt = frozenset(exempt)
         self._loopback_exempt = loopback_exempt
         self.accept(tokens)
@@ -52,15 +53,15 @@ class Gate:
         """Whether a caller that `check` accepted showed a token, or the operation is open to callers without one."""
         return caller != LOCALHOST or operation in self._exempt
 
-    @property
-    def is_open(self) -> bool:
-        """Whether requests need no token."""
-        return not self._digests
+    def rotate(self, derived: Iterable[str], retired: Iterable[str]) -> None:
+        """Accept the tokens of the valid secrets too, and refuse those of retired ones even if they are configured."""
+        self._derived, self._retired = tuple(derived), frozenset(retired)
+        self.accept(self._configured)
 
-    def accept(self, tokens: Iterable[str], source: str = "settings") -> None:
-        """Accept these tokens from now on, and no others of the same source."""
-        self._by_source[source] = tuple(tokens)
-        tokens = [token for some in self._by_source.values() for token in some]
+    def accept(self, tokens: Iterable[str]) -> None:
+        """Accept these configured tokens from now on, and no others."""
+        self._configured = tuple(tokens)
+        tokens = {*self._configured, *self._derived} - self._retired
         self._read_only = [hashlib.sha256(read_only_token(token).encode()).digest() for token in tokens]
         encoded = [token.encode() for token in tokens]
         self._digests = [hashlib.sha256(token).digest() for token in encoded]
@@ -79,7 +80,7 @@ class Gate:
         only_reads: bool = False,
     ) -> str:
         """Check the Authorization header of a request; returns the caller's name for the log."""
-        if self.is_open or operation in self._exempt:
+        if not self._digests or operation in self._exempt:
             return LOCALHOST
         if self._loopback_exempt and client_host is not None and is_loopback(client_host):
             return LOCALHOST

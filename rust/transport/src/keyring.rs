@@ -175,6 +175,11 @@ impl Keyring {
         serial < self.oldest_accepted.load(Ordering::SeqCst)
     }
 
+    /// Whether the cluster has had more than one secret.
+    pub(crate) fn is_rotated(&self) -> bool {
+        self.secrets.read_unpoisoned().progress().0 > 0
+    }
+
     /// Signs a grant.
     pub fn mint(&self, grant: &Grant) -> Vec<u8> {
         grant.mint(&self.current().grant_key)

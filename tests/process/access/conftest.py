@@ -49,7 +49,9 @@ class Site:
 
     def lend(self, machine, name=None, **more):
         """Returns when the node has presented its key."""
-        node = start_node(self.crew, name or machine, self.url, 256 * MIB, environment=self.environment(machine, **more))
+        node = start_node(
+            self.crew, name or machine, self.url, 256 * MIB, environment=self.environment(machine, **more)
+        )
         wait_until(lambda: self.weft(machine, "secret status").count(self.key(machine)) > 1 or time.sleep(0.2))
         return node
 

@@ -108,6 +108,16 @@ def test_layers_of_a_journal_in_memory_verify(site):
     assert "matches the live state" in site.weft("ada", "ledger verify --from layers")
 
 
+@pytest.mark.usefixtures("chain")
+def test_shared_journal_is_rebuilt_for_all_its_coordinators(site, nats_server):
+    new = back_up_and_rotate(site)
+    site.coordinator.kill()
+    site.settings |= {"WEFT_JOURNAL": f"{nats_server.url}/rebuilt", "WEFT_SECRET": new}
+    site.weft("bob", "ledger rebuild --from layers")
+    site.coordinate("cyd")
+    assert names(site, new) == ["before", "later"]
+
+
 def test_backup_from_before_is_restored_with_the_new_secret(site):
     new = back_up_and_rotate(site)
     site.coordinator.kill()

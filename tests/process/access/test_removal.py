@@ -38,7 +38,7 @@ def test_removed_machine_stays_out_until_it_joins_with_the_current_secret(tmp_pa
         wait_until(lambda: nodes() == ["ada", "bob"])
         for machine in (ada, bob):
             assert "kept its lent memory" in machine.run("weft", "up", "--restart")
-            assert "encrypted" in machine.run("weft", "status")
+            assert "encryption: on" in machine.run("weft", "status")
 
         bob.run("python", "-c", "import weft; weft.connect().array('x', 100)")
         assert re.search(r"root\W+2\.0 MiB\W+1\W+bob", ada.run("weft", "status"))

@@ -1,9 +1,11 @@
 """`weft secret rotate`: members continue, and the old secret opens nothing."""
 
+import pickle
 import signal
 import socket
 import ssl
 import struct
+import time
 from pathlib import Path
 
 import httpx
@@ -11,8 +13,10 @@ import pytest
 
 import weft
 from tests.process.conftest import DEADLINE_S, PROGRAMS, stop
+from tests.process.coordinator.test_failover import PAGER_IN_C
 from tests.process.releases import python_of
 from tests.process.rotation_run import run
+from tests.process.transfers.test_c_and_python import built_libweft
 from tests.waiting import wait_until
 from weft.dataplane.encryption import coordinator_authority
 from weft.model.errors import BadToken, WeftError, WrongSecret
@@ -44,7 +48,7 @@ def is_shared(node, grant, incarnation):
 @pytest.mark.parametrize("encryption", ["on", "off"])
 def test_old_secret_is_refused_by_every_listener(site, encryption):
     site.settings["WEFT_ENCRYPTION"] = encryption
-    site.coordinate(WEFT_TOKENS="my-own-token")
+    site.coordinate(WEFT_TOKENS=f"my-own-token,{http_token(site.old.encode())}")
     node, token = site.lend("bob"), http_token(site.old.encode())
     program = site.start("bob", str(PROGRAMS / "across_rotation.py"), "member")
     metadata = bytes.fromhex(program.line_with("listening at", DEADLINE_S).split()[-1])
@@ -117,6 +121,24 @@ def test_programs_follow_two_rotations_however_they_got_the_secret(site):
     use_everything()
 
 
+def test_pager_in_c_and_rdma_connections_follow(site, slot, tmp_path):
+    (tmp_path / "device").touch()
+    site.coordinate()
+    site.lend("bob", **slot)
+    with weft.Client(site.url, token=http_token(site.old.encode())) as client:
+        client.register_node(node_id=0, hostname="c", ip_address="127.0.0.1", cpu_count=1, memory_mb=1)
+    site.start("bob", "-c", PAGER_IN_C, str(built_libweft()), site.url).line_with("joined", DEADLINE_S)
+    load = site.start("bob", str(PROGRAMS / "steady_load.py"), "load", "mapping", **slot)
+    wait_until((site.crew.folder / "load.rounds").exists)
+    site.rotate()
+    with weft.connect(site.url, secret=site.secret()) as cluster:
+        assert cluster.endpoints().endpoints["bob"].transport_type == "rdma"
+        began_s = time.monotonic()
+        wait_until(lambda: 1_000 * (time.monotonic() - began_s) > cluster.describe().members[0].last_beat_ms_ago)
+    load.say("")
+    assert load.wait(DEADLINE_S) == 0
+
+
 def test_impostors_neither_get_nor_rotate_the_secret(site):
     site.coordinate()
     site.lend("bob").child.end()
@@ -142,13 +164,13 @@ def test_machine_that_is_left_behind_catches_up_with_its_memory(site):
     with weft.connect(site.url, secret=site.old) as cluster:
         cluster.array("x", data=[1, 2])
     assert "list the machines that you trust" in site.rotate("", status=1)
-    assert "regions have memory on bob" in site.rotate(f"--to {site.url}", status=1)
+    assert "regions have memory on bob" in site.rotate(f"--to {site.key('ada')}", status=1)
     command = site.start("ada", "-m", "weft.cli", "secret", "rotate", "--yes", "--timeout", "5")
     wait_until(lambda: any(site.directory("bob").glob("*.keyring")))
     stop(node.child)
     assert command.wait(DEADLINE_S) == 1
     assert "node bob did not confirm" in command.last_line
-    assert "node bob: locked out; to let it back in, run `weft secret set`" in site.rotate(f"--to {site.url}")
+    assert "node bob: locked out; to let it back in, run `weft secret set`" in site.rotate(f"--to {site.key('ada')}")
     node.child.process.send_signal(signal.SIGCONT)
     for wrong in (site.old, site.secret()[:-1], site.secret()[:64], ""):
         assert "not a newer secret" in site.weft("bob", "secret set", typed=wrong, status=1)
@@ -158,7 +180,25 @@ def test_machine_that_is_left_behind_catches_up_with_its_memory(site):
         assert list(cluster.array("x")) == [1, 2]
 
 
-@pytest.fixture(params=["02248c6c", pytest.param("222fa45c", marks=pytest.mark.long)])
+def test_replicas_replace_a_lender_that_is_locked_out(site, monkeypatch):
+    site.coordinate()
+    for machine in ("bob", "cyd"):
+        site.lend(machine)
+    monkeypatch.setenv("WEFT_DATA_DIR", str(site.directory("ada")))
+    with weft.connect(site.url, secret=site.old) as cluster:
+        array, pickled = cluster.array("x", 4 << 20, "u1", replicas=2), pickle.dumps(cluster)
+        command, rounds = site.start("ada", "-m", "weft.cli", "secret", "rotate", "--to", "cyd", "--force"), 0
+        while command.process.poll() is None:
+            cluster.array("x")[:] = (rounds := rounds + 1) % 256
+            assert (array[:] == rounds % 256).all()
+            time.sleep(0.1)
+        assert command.wait(DEADLINE_S) == 0
+        array[:] = 7
+    with pickle.loads(pickled) as worker:
+        assert (worker.array("x")[:] == 7).all()
+
+
+@pytest.fixture(params=["02248c6c", "222fa45c"])
 def earlier_python(request):
     return python_of(request.param)
 

@@ -71,7 +71,7 @@ def test_documented_commands_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
             if document in (RECEIPTS, GUESTS):
                 continue
             for block in commands_of(document):
-                if block in done:
+                if block in done or any("rotate" in words for words in block):  # The next test runs that.
                     continue
                 done.append(block)
                 begins = any(words[1] in ("up", "coordinator") for words in block)
@@ -84,10 +84,6 @@ def test_documented_commands_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
                 is_up = not any(words[1] == "coordinator" for words in block)
                 for words in block:
                     arguments = [known.get(word, word) for word in words[1:]]
-                    if "--forget" in arguments:
-                        for one in (elsewhere, there, here):
-                            one.type(arguments)
-                        continue
                     if arguments == ["down"]:
                         leave_all()
                         is_up = False
@@ -103,18 +99,18 @@ def test_documented_commands_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 
 def test_leaked_secret_is_useless_after_the_documented_steps(tmp_path: Path) -> None:
-    [(leave, start, join)] = [block for block in commands_of(ROOT / "docs" / "security.md") if "--forget" in block[0]]
+    blocks = commands_of(ROOT / "docs" / "security.md")
+    [steps] = [block for block in blocks if "remove" in block[0]]
     with machines(tmp_path, "ada", "bob", "eve") as (ada, bob, eve):
         leaked = JOIN.findall(ada.run("weft", "up"))[0]
-        bob.run("weft", "up", "--join", leaked)
-        for machine in (bob, ada):
-            machine.run(*leave)
-        invitation = JOIN.findall(ada.run(*start))[0]
-        bob.run(*join[:-1], invitation)
+        for machine in (bob, eve):
+            machine.run("weft", "up", "--join", leaked)
+        for step in steps:
+            ada.run(*step)
         refused = eve.try_run("weft", "up", "--join", leaked)
         assert refused.returncode != 0
         assert "secret" in refused.stderr
-        assert "bob" in ada.run("weft", "status")
+        assert "bob" in bob.run("weft", "status")
 
 
 SNIPPETS = """

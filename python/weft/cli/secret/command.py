@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 import click
+from msgspec.structs import replace
 
 from weft import config
 from weft.api.secret import Holder, SecretStatus
@@ -21,7 +22,7 @@ from weft.keys.machine_key import read_machine_key
 from weft.model.access import Recipient, Rotation, fingerprint
 from weft.model.errors import RouteNotFound
 from weft.model.grant import read_only_token
-from weft.model.keyring import Phase
+from weft.model.keyring import Phase, serial_of
 
 _REPORTS_S: Final = 12.0
 """How long running machines may take to report to a writer that has just started: the longest heartbeat interval."""
@@ -50,7 +51,7 @@ def show_status(client: Client, as_json: bool) -> None:
 
 
 @secret.command()
-@click.option("--to", metavar="MACHINES", help="Only these get it, without asking: names or keys, separated by commas.")
+@click.option("--to", metavar="MACHINES", help="Only these get it, without asking: nodes or keys, separated by commas.")
 @click.option("--yes", "-y", is_flag=True, help="Trust every online machine without asking. After a leak, use --to.")
 @click.option("--force", is_flag=True, help="Lock out running nodes even if they hold memory or are too old.")
 @click.option(
@@ -79,7 +80,9 @@ def rotate(to: str | None, yes: bool, force: bool, timeout: float, client: Clien
         if not (names or yes):
             _confirm()
     rotator = Rotator(client, key, keyring.current, new, timeout, click.echo)
-    status = rotator.run(recipients, Phase.ACCEPT if begun is None else begun.phase)
+    last = rotator.run(recipients, Phase.ACCEPT if begun is None else begun.phase)
+    # The writer has forgotten the coordinators that were down.
+    status = replace(last, holders=[*last.holders, *(one for one in status.holders if one.kind == "coordinator")])
     click.echo("The secret is rotated. `weft secret show` prints the new one: back it up, and renew dashboard links.")
     for step in remaining_steps(status, set(recipients)):
         click.echo(step)
@@ -102,13 +105,15 @@ def set_secret() -> None:
     typed = str(click.prompt("Secret", hide_input=True, err=True)) if sys.stdin.isatty() else sys.stdin.read()
     text = config.clean_invitation(typed).partition("@")[0]
     with failures_as_sentences():
-        config.require_secret(os.environ)
+        before = config.require_secret(os.environ)
         if not config.adopt_secret(os.environ, config.joined_directory(os.environ), text.encode()):
             raise CommandFailed(
                 "that is not a newer secret of this machine's cluster; copy all of what `weft secret show` prints on "
                 "the coordinator's machine. To join another cluster, use `weft up --join`"
             )
     click.echo("this machine has the new secret")
+    if before != text.encode() and serial_of(before) == serial_of(text.encode()):
+        click.echo("It replaces a wrong one, which running processes keep: run `weft up --restart`, or restart them.")
 
 
 @secret.command()

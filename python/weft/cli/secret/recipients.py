@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from weft.api.secret import Holder, SecretStatus
 from weft.cli.failure import CommandFailed
 from weft.cli.protection import name_some
-from weft.model.access import Recipient, fingerprint
+from weft.model.access import FINGERPRINT, Recipient, fingerprint
 from weft.model.ids import NodeId
 
 
@@ -31,16 +31,19 @@ def is_keyless(holder: Holder) -> bool:
 
 
 def named_keys(holders: Sequence[Holder], names: Collection[str]) -> set[str]:
-    """The keys with these names or fingerprints. Raises CommandFailed for one that is unknown or ambiguous."""
+    """The keys with these fingerprints or node names. Raises CommandFailed for one that is unknown or ambiguous.
+
+    A coordinator's address does not count, since the log does not record which keys have claimed it.
+    """
     keys = defaultdict[str, set[str]](set)
     for holder in holders:
         if holder.key is not None:
-            keys[holder.name].add(holder.key)
-    # A node that is named like a fingerprint must not stand in for that key.
-    keys.update({fingerprint(holder.key): {holder.key} for holder in holders if holder.key is not None})
+            keys[fingerprint(holder.key)].add(holder.key)
+            if holder.kind == "node" and not FINGERPRINT.fullmatch(holder.name):
+                keys[holder.name].add(holder.key)
     for name in names:
         if not keys[name]:
-            raise CommandFailed(f"no machine with a key is called {name}; `weft secret status` lists them")
+            raise CommandFailed(f"{name} is neither a key nor a node that has one; `weft secret status` lists them")
         if len(keys[name]) > 1:
             raise CommandFailed(
                 f"{name} has presented several keys ({', '.join(sorted(map(fingerprint, keys[name])))}): it was "
@@ -58,8 +61,14 @@ def choose(holders: Sequence[Holder], own_key: str, names: Collection[str], *, f
             "data directory. Upgrade it, or drain and remove it; --force locks it out. Nothing was changed"
         )
     online = [one for one in holders if one.status == "online" and one.key is not None]
-    keys = named_keys(holders, names or [one.name for one in online]) | {own_key}
+    keys = named_keys(
+        holders, names or [one.name if one.kind == "node" else fingerprint(one.key or "") for one in online]
+    ) | {own_key}
     chosen = [one for one in online if one.key in keys]
+    if not force and (others := [title(one) for one in online if one.kind == "coordinator" and one.key not in keys]):
+        raise CommandFailed(
+            f"{name_some(others)} would be locked out; add its key to --to, or pass --force. Nothing was changed"
+        )
     lenders = {one.name for one in online if one.held_bytes} - {one.name for one in chosen}
     if lenders and not force:
         raise CommandFailed(
@@ -77,9 +86,11 @@ def warnings(status: SecretStatus, recipients: Collection[Recipient]) -> Iterato
             f"The removed {name_some(copies)} has the same key as a recipient, and can decrypt the new secret. If it "
             "is a clone, delete machine.key on the recipient and restart Weft there first."
         )
-    hosts = {one.hostname for one in status.holders if one.key in keys}
-    if borrowers := set(status.borrowers) - hosts:
-        yield f"Programs on {name_some(borrowers)} use regions, and no node there gets the secret: they may fail."
+    if lenders := {one.name for one in status.holders if one.held_bytes} - {one.node_id for one in recipients}:
+        yield f"The memory of regions on {name_some(lenders)} is unreachable until it gets the new secret."
+    accounts = {one.report.actor for one in status.holders if one.key in keys and one.report is not None}
+    if others := {one or "clients of version 0.3 or earlier" for one in status.borrowers if one not in accounts}:
+        yield f"Programs of {name_some(others)} have used regions lately. They do not get the secret, and would fail."
 
 
 def remaining_steps(status: SecretStatus, recipients: Collection[Recipient]) -> Iterator[str]:

@@ -133,7 +133,8 @@ def up(
         invited = await_cluster(flags) if foreground else parse_flags(flags)
         if ready_fd is None:
             turn.enter_context(await_turn(directory))
-        if invited is not None:
+        # The restart of a container repeats its command, which must not undo a removal.
+        if invited is not None and not (foreground and is_here(directory, invited)):
             readmit(directory, invited, flags.name)
         pid = running_pid(directory)
         if pid is None:

@@ -65,8 +65,14 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
         raise click.UsageError(_NOT_HERE)
     text = config.clean_invitation(_prompt() if flags.invitation == "-" else flags.invitation)
     if text and "@" not in text and config.is_discovery_on(os.environ):
-        return find_cluster(config.parse_secret(text))
-    return _with_interface(config.parse_invitation(text))
+        return find_cluster(_current(config.parse_secret(text)))
+    invited = config.parse_invitation(text)
+    return _with_interface(config.Invitation(invited.url, _current(invited.secret)))
+
+
+def _current(secret: str) -> str:
+    """The successor that this machine has received, if any. A container restarts with its original command."""
+    return config.read_keyring(config.data_directory(os.environ), secret.encode()).current.decode()
 
 
 def _with_interface(invited: config.Invitation) -> config.Invitation:

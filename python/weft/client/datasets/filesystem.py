@@ -14,7 +14,7 @@ import fsspec
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.utils import tokenize
 
-from weft.client.cluster import connect
+from weft.client.cluster import Cluster, connect
 from weft.client.datasets.archive_source import ArchiveSource
 from weft.client.datasets.arrow_exit import wait_for_arrow_threads
 from weft.client.datasets.cached_file import CachedFile
@@ -25,6 +25,7 @@ from weft.client.datasets.reader import Reader
 from weft.client.datasets.source import Uncacheable, warn_once
 from weft.client.datasets.source_selection import source_of
 from weft.client.datasets.url_source import LayeredSource, UrlSource, protocols_of
+from weft.client.security import current_secret
 from weft.model.errors import BadArgument
 from weft.model.url_redaction import redacted_errors
 
@@ -220,4 +221,8 @@ def _dataset(
     target: _Target, url: str | None, secret: str | None, cache: str, ttl_s: float, immutable: bool
 ) -> Dataset:
     source = source_of(target.fs)
-    return Dataset(source, partial(connect, url, secret=secret), cache=cache, ttl_s=ttl_s, immutable=immutable)
+    return Dataset(source, partial(_connect, url, secret), cache=cache, ttl_s=ttl_s, immutable=immutable)
+
+
+def _connect(url: str | None, secret: str | None) -> Cluster:
+    return connect(url, secret=current_secret(secret))

@@ -198,6 +198,7 @@ class ArrayLink:
         return wait_out(self._session.outage_timeout_s, lambda: self._attempt(operation, writes), _lacks_coordinator)
 
     def _attempt(self, operation: Callable[[ArrayChannel, _Access], T], writes: bool) -> T:
+        self._session.follow_secret()
         try:
             channel = self._idle.pop()
         except IndexError:

@@ -4,7 +4,7 @@ They are observations, like heartbeats: followers announce themselves to the wri
 next writer begins with the same list.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from weft.api.coordinators import CoordinatorRole, CoordinatorsReply
@@ -27,6 +27,7 @@ class CoordinatorHandlers:
         self._writer = writer
         self._clock = clock
         self._heard_at_ms: dict[str, int] = {}
+        self._only: Collection[str] | None = None
 
     @property
     def role(self) -> CoordinatorRole:
@@ -57,11 +58,19 @@ class CoordinatorHandlers:
         """Replace the list by the writer's."""
         self._heard_at_ms = dict.fromkeys(addresses, self._clock.monotonic_ms())
 
+    def restrict(self, only: Collection[str] | None) -> None:
+        """Forget all other followers, and ignore their announcements. None admits all again."""
+        self._only = only
+        self._heard_at_ms = {
+            address: at for address, at in self._heard_at_ms.items() if only is None or address in only
+        }
+
     async def announce_coordinator(self, call: Call) -> CoordinatorsReply:
         """POST /coordinators."""
         if not is_base_url(address := call.body.address):
             raise InvalidField("address must be an http:// or https:// URL without a login or a query", field="address")
-        self._heard_at_ms[address] = self._clock.monotonic_ms()
+        if self._only is None or address in self._only:
+            self._heard_at_ms[address] = self._clock.monotonic_ms()
         if len(self._heard_at_ms) >= COORDINATORS_MAX:
             del self._heard_at_ms[min(self._heard_at_ms, key=self._heard_at_ms.__getitem__)]
         return CoordinatorsReply(coordinators=self.addresses())

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from weft.api.secret import Holder, KeyringReport, KeyringTarget, SecretStatus
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.liveness.heartbeats import Heartbeats
+from weft.coordinator.liveness.recent_borrowers import RecentBorrowers
 from weft.coordinator.writer.writer import Writer
 from weft.core.access import access_of, machine_of
 from weft.core.node import is_machine
@@ -39,6 +40,7 @@ class SecretHandlers:
     _committee: Sequence[str]
 
     def __post_init__(self) -> None:
+        self.borrowers = RecentBorrowers(self._clock)
         self._of_nodes: dict[NodeId, tuple[Incarnation | None, dict[str, KeyringReport]]] = {}
         self._of_coordinators: dict[str, tuple[KeyringReport, int]] = {}
         self._step = KeyringTarget()
@@ -66,6 +68,7 @@ class SecretHandlers:
             self._of_coordinators[report.key] = report, self._clock.monotonic_ms()
             if len(self._of_coordinators) > COORDINATORS_MAX:
                 del self._of_coordinators[next(iter(self._of_coordinators))]
+            self._coordinators.restrict(self._trusted_addresses())
         elif (node := self._writer.state.nodes.get(NodeId(report.node_id))) is not None:
             reports, keys = self._reports_of(node) | {report.key: report}, self._keys_of(node.node_id)
             self._of_nodes[node.node_id] = node.incarnation, {key: reports[key] for key in keys if key in reports}
@@ -95,13 +98,21 @@ class SecretHandlers:
             writer=self._coordinators.address,
             writer_keys=list(access_of(state).writer_keys),
             holders=[*self._coordinator_holders(), *(one for name in names for one in self._holders(name, silent))],
-            borrowers=sorted({one.holder.partition(":")[0] for one in state.attachments.values()}),
+            borrowers=self.borrowers.actors(),
             committee=list(self._committee),
         )
 
     def _target(self) -> KeyringTarget:
         last = access_of(self._writer.state).rotation
         return KeyringTarget() if last is None else KeyringTarget(secret_id=last.secret_id, phase=last.phase)
+
+    def _trusted_addresses(self) -> set[str] | None:
+        """During a rotation, those of its recipients. Clients must not take the new token to a planted address."""
+        rotation = access_of(self._writer.state).rotation
+        if rotation is None or rotation.is_complete:
+            return None
+        keys = {one.key for one in rotation.recipients if one.node_id is None}
+        return {report.address for report, _ in self._of_coordinators.values() if report.key in keys}
 
     def _announce(self) -> None:
         self._announcements += 1
@@ -137,7 +148,6 @@ class SecretHandlers:
             name=node_id,
             status="removed" if record.is_banned else "online" if is_online else "offline",
             address=endpoint.tcp.address if endpoint is not None and endpoint.tcp is not None else "",
-            hostname=node.machine.hostname if node is not None and node.machine is not None else "",
             held_bytes=0 if node is None else node.reserved_bytes,
         )
         for known in record.keys:

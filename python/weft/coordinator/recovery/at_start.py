@@ -25,18 +25,21 @@ from typing import Final
 from weft.availability.catalogue import Survey, survey_layers
 from weft.availability.layer import Layer
 from weft.availability.layers import MemoryLayer
+from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.availability.log_comparison import LogComparison, spell_differing
 from weft.config import SECRET_FILE, CoordinatorSettings
 from weft.coordinator.recovery.catch_up import PrunedBetween, catch_up
 from weft.coordinator.recovery.offline_commands import choose_log
 from weft.coordinator.recovery.rebuild import Restored, restore_from_layers, throttled, throttled_progress
 from weft.coordinator.recovery.replaced_journal import finish_exchange_if_any
+from weft.core.snapshot import describe
 from weft.journal import MemoryJournal, SharedJournal, open_journal
 from weft.journal.incomplete_mark import read_filling
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.journal.sqlite import TAIL_NOTE, holds_nothing
 from weft.journal.tail_note import read_tail
 from weft.model.errors import JournalDamaged, JournalFailed, LayerFailed, LayerRefused, LogForked
+from weft.model.ids import Position
 from weft.receipts import PublicKey, SigningKey
 from weft.runtime.interfaces import Clock
 from weft.telemetry import Log
@@ -70,6 +73,8 @@ async def recover_log(
     if snapshots is None or not lasting:
         return
     if not await _is_missing(settings, shared):
+        if shared is not None:
+            await _fetch_snapshot(shared, lasting, snapshots, key)
         await _complete(settings, shared, lasting, snapshots, key, clock, log)
         return
     names = ", ".join(layer.name for layer in lasting)
@@ -113,6 +118,20 @@ async def recover_log(
             **error.facts,
         ) from error
     _tell(log, "the journal held no log; it was restored from the layers", restored)
+
+
+async def _fetch_snapshot(
+    journal: SharedJournal, layers: Sequence[Layer], snapshots: SnapshotFolder, key: SigningKey
+) -> None:
+    """Get a snapshot from the layers if another coordinator has rebuilt the journal from one, as after a rotation."""
+    before = await journal.oldest() - 1
+    if before <= max(snapshots.positions(), default=0):
+        return
+    target, (first,) = Target(), await journal.read(Position(before), 1)
+    cluster_id, tail = first.batch.cluster_id, await journal.tail()
+    await rebuild_from_layers(layers, (key.public,), target, lambda _: None, cluster_id=cluster_id, until=tail)
+    snapshots.open()
+    await asyncio.to_thread(lambda: snapshots.write(describe(target.state, target.answered)))
 
 
 async def _complete(

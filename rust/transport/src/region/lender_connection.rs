@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 use weft_sys::socket::send_progress;
-use weft_wire::open_request;
+use weft_wire::{Code, open_request};
 
 use crate::region::homes::Homes;
 use crate::region::lender_error::LenderError;
@@ -68,7 +68,14 @@ impl LenderConnection {
             let handles = await_handles(lane.as_mut(), name, deadline)?;
             Ok((lane, handles, features, round_trip))
         };
-        let (lane, handles, features, round_trip) = connect().map_err(|error| LenderError::new(&error, name))?;
+        let keyring = &homes.identity.keyring;
+        let (lane, handles, features, round_trip) = match connect() {
+            Err(TransportError::WrongSecret { .. }) if keyring.is_rotated() => Err(LenderError::locked_out(name)),
+            Ok((_, handles, ..)) if keyring.is_rotated() && refuses_signature(&handles) => {
+                Err(LenderError::locked_out(name))
+            }
+            connected => connected.map_err(|error| LenderError::new(&error, name)),
+        }?;
         Ok(Self { lane, handles, version, address, upgrade, features, round_trip })
     }
 
@@ -97,6 +104,10 @@ impl LenderConnection {
 }
 
 type Handles = Vec<(usize, Result<u64, LenderError>)>;
+
+fn refuses_signature(handles: &Handles) -> bool {
+    handles.iter().any(|(_, handle)| handle.as_ref().is_err_and(|error| error.code == Code::GrantForged.name()))
+}
 
 fn await_handles(lane: &mut dyn Driven, name: &str, deadline: Instant) -> Result<Handles, TransportError> {
     let mut finished = Vec::new();

@@ -44,6 +44,13 @@ impl LenderError {
         Self::new(&TransportError::TimedOut { peer: node.to_owned(), doing: "waiting for a response" }, node)
     }
 
+    /// One side has missed a rotation of the secret. As in an outage, the memory is intact, and replicas take over.
+    pub(crate) fn locked_out(node: &str) -> Self {
+        let detail = "it has a different secret; run `weft secret set` on the machine that missed the rotation";
+        let cause = io::Error::new(io::ErrorKind::HostUnreachable, detail);
+        Self::new(&TransportError::Unreachable { peer: node.to_owned(), cause }, node)
+    }
+
     /// Whether the lender is known not to run: its machine refuses the connection, or it has no address.
     pub(crate) fn is_gone(&self) -> bool {
         self.code == UNREACHABLE && !self.is_outage

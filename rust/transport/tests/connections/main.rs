@@ -15,6 +15,7 @@ mod refusals;
 mod region_client;
 mod regions;
 mod replicas;
+mod rotation;
 mod tcpx;
 mod tls;
 mod unflushed;
