@@ -13,10 +13,10 @@ import pytest
 from tests.api_client import ApiClient, node_body, running_coordinator
 from weft import __version__, telemetry
 from weft.api.errors import STATUS, Family, envelope, status_of, status_of_class
-from weft.api.fields import words_for
 from weft.api.openapi import describe
 from weft.api.routes import ROUTES, Route
 from weft.model.errors import LenderSilent, NodeNotFound, TimedOut, Unavailable, WeftError
+from weft.model.patterns import words_for
 from weft.serve.request import read_body
 
 GOLDEN = Path(__file__).parent / "openapi.json"

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from weft.api.errors import Family
-from weft.api.fields import Count, Name, NodeIdText, PositiveCount, Text, copy_fields, exact
+from weft.api.fields import Count, Name, NodeIdText, PositiveCount, Text, copy_fields
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.commands import DescribeNode
@@ -19,6 +19,7 @@ from weft.model.engine_pool import DEFAULT_REPLICA_ID, GPUS_MAX, MODELS_MAX, POO
 from weft.model.errors import InvalidField
 from weft.model.ids import parse_node_id
 from weft.model.node import Capabilities, EngineHost, Gpu, Node, NodeStatus
+from weft.model.patterns import exact
 
 PoolIdText = Annotated[
     str, Meta(pattern=exact("[A-Za-z0-9_.-]{1,256}", "1 to 256 letters, digits, dots, dashes or underscores"))

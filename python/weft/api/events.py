@@ -6,11 +6,11 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from weft.api.fields import exact
 from weft.api.route import Route
 from weft.model import errors
 from weft.model.events import Event
 from weft.model.ids import parse_incarnation, spell_incarnation
+from weft.model.patterns import exact
 
 WATCH_QUIET_MS: Final = 15_000
 """How often a silent stream sends a sign of life. Proxies close a connection after a minute."""

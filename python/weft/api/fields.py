@@ -8,28 +8,12 @@ from msgspec import Meta
 
 from weft.model.constants import COUNT_MAX, ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.ids import INTEGER_ID_MAX
+from weft.model.patterns import exact
 
 TEXT_LENGTH_MAX: Final = 256
 """Letters in a name or an address. DNS names have at most 253 characters."""
 
-_WORDS: Final[dict[str, str]] = {}
 Kind = TypeVar("Kind", bound=msgspec.Struct)
-
-
-def described(pattern: str, words: str) -> str:
-    """Register the words that an error uses in place of the regular expression."""
-    _WORDS[repr(pattern)] = words
-    return pattern
-
-
-def exact(pattern: str, words: str) -> str:
-    """A pattern for a whole text. A plain `$` would also match before a newline at the end."""
-    return described(f"^{pattern}$(?!\n)", words)
-
-
-def words_for(pattern_repr: str) -> str | None:
-    """The words for a pattern, which is given as its `repr`, as in error messages."""
-    return _WORDS.get(pattern_repr)
 
 
 Count = Annotated[int, Meta(ge=0, le=COUNT_MAX)]

@@ -27,8 +27,6 @@ from weft.api.fields import (
     Share,
     Text,
     copy_fields,
-    described,
-    exact,
 )
 from weft.api.regions import EmptyBody
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
@@ -38,6 +36,7 @@ from weft.model.endpoint import Endpoint
 from weft.model.errors import InvalidField
 from weft.model.ids import parse_node_id
 from weft.model.node import Machine, Node, NodeDescription, NodeStats, NodeStatus, StorageHost
+from weft.model.patterns import described, exact
 
 MemberStatus = Literal["joining", "active", "leaving", "failed"]
 

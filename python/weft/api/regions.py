@@ -16,7 +16,6 @@ from weft.api.fields import (
     RegionNameText,
     WaitMs,
     copy_fields,
-    described,
     iso_time,
 )
 from weft.api.route import REGION_ERRORS, WRITE_ERRORS, Route
@@ -24,6 +23,7 @@ from weft.model import errors
 from weft.model.array import PRINTABLE, ArrayDescription
 from weft.model.attachment import Attachment
 from weft.model.ids import AttachmentId, NodeId, spell_incarnation
+from weft.model.patterns import described
 from weft.model.region import REGION_REPLICAS_MAX, Extent, ExtentHeat, Region, Replica
 from weft.model.stripes import REGION_LENDERS_MAX, STRIPE_BYTES
 

@@ -4,14 +4,15 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from weft.api.fields import Count, exact
+from weft.api.fields import Count
 from weft.api.route import Route
 from weft.model import errors
+from weft.model.access import KeyText
+from weft.model.patterns import exact
 
 LAYER_LIST_MAX: Final = 1_000
 """Blobs on one page of a server's list, about 150 KB."""
 CommitmentText = Annotated[str, Meta(pattern=exact("[0-9a-f]{64}", "64 lower-case hex digits"))]
-KeyText = Annotated[str, Meta(pattern=exact("[0-9a-f]{64}", "64 lower-case hex digits"))]
 SignatureText = Annotated[str, Meta(pattern=exact("[0-9a-f]{128}", "128 lower-case hex digits"))]
 ValidatorText = Annotated[
     str, Meta(pattern=exact("[A-Za-z0-9_.-]{1,128}", "1 to 128 letters, digits, dots, dashes or underscores"))

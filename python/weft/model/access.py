@@ -12,10 +12,11 @@ from msgspec import Meta
 
 from weft.model.ids import NodeId
 from weft.model.keyring import SERIAL_MAX, Phase
+from weft.model.patterns import exact
 
-Hex: TypeAlias = Annotated[str, Meta(max_length=1_024, pattern=r"^([0-9a-f]{2})*$(?!\n)")]
-KeyText: TypeAlias = Annotated[str, Meta(max_length=64, pattern=r"^[0-9a-f]{64}$")]
-"""A machine's Ed25519 public key, in hex."""
+Hex: TypeAlias = Annotated[str, Meta(max_length=1_024, pattern=exact("([0-9a-f]{2})*", "bytes in lower-case hex"))]
+KeyText: TypeAlias = Annotated[str, Meta(pattern=exact("[0-9a-f]{64}", "64 lower-case hex digits"))]
+"""An Ed25519 public key, in hex."""
 
 KEYS_PER_NAME_MAX: Final = 4
 """A name has several after a reinstallation, or if another machine poses as it. The first one is always kept."""

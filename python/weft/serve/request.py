@@ -9,11 +9,11 @@ from urllib.parse import parse_qsl
 import msgspec
 
 from weft.api.errors import NO_SUCH_FIELD
-from weft.api.fields import words_for
 from weft.model.actor import ACTOR_HEADER, parse_actor
 from weft.model.constants import COUNT_MAX
 from weft.model.errors import BodyTooLarge, Disconnected, InvalidField, MalformedJson, TimedOut
 from weft.model.ids import Cause, RequestId
+from weft.model.patterns import words_for
 from weft.serve.asgi import Receive
 from weft.serve.field_choices import accepted_values
 
