@@ -175,7 +175,7 @@ def test_tokens_are_compared_in_constant_time(monkeypatch: pytest.MonkeyPatch, t
     except BadToken:
         is_accepted = False
     assert is_accepted is (token in (b"good", b"fine"))
-    assert len(compared) == (2 if is_accepted else 4), "each token once, and for a wrong token each digest once more"
+    assert len(compared) == (2 if is_accepted else 6), "each token, and if none matches, each digest and read-only twin"
 
 
 def test_fingerprint_is_six_digits_of_digest() -> None:

@@ -135,7 +135,7 @@ async def test_lost_secret_prevents_start(tmp_path: Path) -> None:
     server = Server(FakeClock())
     await server.hold(core_with_nodes("1").log)
     settings = settings_of(tmp_path, with_secret=False)
-    with pytest.raises(JournalFailed, match="set WEFT_SECRET to the cluster's original secret"):
+    with pytest.raises(JournalFailed, match="set WEFT_SECRET to the cluster's current secret"):
         await start(settings, server)
     offline = OfflineLedger(
         settings,
@@ -146,7 +146,7 @@ async def test_lost_secret_prevents_start(tmp_path: Path) -> None:
         Log(io.StringIO(), int),
     )
     offline._open_layers = lambda: nullcontext({Role.PRIMARY: server})
-    with pytest.raises(JournalFailed, match="set WEFT_SECRET to the cluster's original secret"):
+    with pytest.raises(JournalFailed, match="set WEFT_SECRET to the cluster's current secret"):
         await offline.rebuild("layers", None, forced=False)
 
 

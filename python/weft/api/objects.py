@@ -82,6 +82,10 @@ class TargetsQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     without: str = ""
 
 
+NOT_LISTED_YET: Final = "it has not listed its objects yet"
+"""A reason in `passed_over` that ends with the node's next heartbeats, after it or the coordinator has started."""
+
+
 class ObjectTargets(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that should store an object, in order of preference. Some may have it already.
 

@@ -9,7 +9,7 @@ import pytest
 import weft
 from tests.process.conftest import DEADLINE_S
 from tests.waiting import wait_until
-from weft.availability.layers_from_settings import open_layers
+from weft.availability.layers_from_settings import _celestia
 from weft.cli.demo.cluster import wait_for_committee
 from weft.config import read_layer_settings
 from weft.coordinator.committee.messages import Post
@@ -20,7 +20,8 @@ from weft.model.grant import http_token
 from weft.model.keyring import Keyring
 from weft.receipts import Domain, SigningKey
 from weft.receipts.publisher_key import PublisherKey
-from weft.runtime.system_clock import SystemClock, SystemRandom
+from weft.runtime.http import HttpxHttp
+from weft.runtime.system_clock import SystemClock
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
@@ -93,10 +94,12 @@ def test_layers_verify_and_rebuild_with_the_new_secret_alone(site):
 
 async def publish(directory, settings, secret):
     key, journal = PublisherKey(Keyring((secret.encode(),))), SqliteJournal(directory)
-    (layer,) = open_layers(read_layer_settings(settings), SystemClock(), SystemRandom(), key, directory).values()
+    http = HttpxHttp()
+    layer = _celestia(read_layer_settings(settings).primary, http, SystemClock(), key, directory)
     for sealed in await journal.read(0, 1_000):
         await layer.put(wrap(key, sealed.batch.cluster_id, Kind.BATCH, sealed.batch.position, sealed.body))
     await layer.close()
+    await http.close()
     await journal.close()
 
 

@@ -24,7 +24,7 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 
 from weft.api.names import NameInfo
-from weft.api.objects import ObjectInfo
+from weft.api.objects import NOT_LISTED_YET, ObjectInfo, ObjectTargets
 from weft.client.objects.file_target import fetch_into_file, fetch_into_path, writable_bytes
 from weft.client.objects.object_content import (
     BufferSink,
@@ -73,7 +73,7 @@ T = TypeVar("T")
 _TARGETS_AT_ONCE: Final = 8
 """Threads of one put; each keeps a chunk in memory."""
 _REPORTED_S: Final = 10.0
-"""How long a put waits for the coordinator to learn of the new copies. The put succeeds in any case."""
+"""How long a put waits for the coordinator to learn what the nodes hold, before and after the transfer."""
 _RECHECK_S: Final = 0.5
 _ERRAND_BITS: Final = 63
 _BUFFER_BYTES: Final = 128 << 10
@@ -268,8 +268,7 @@ class Objects:
         passed_over: dict[str, str] = {}
         with ThreadPoolExecutor(_TARGETS_AT_ONCE, thread_name_prefix="weft put") as threads:
             while len(stored) < wanted:
-                coordinator = self._session.coordinator
-                answer = self._session.ask(coordinator.object_targets(object_hash, sorted(reasons)))
+                answer = self._session.ask(_await_targets(self._session, object_hash, sorted(reasons)))
                 passed_over = answer.passed_over
                 fresh = [node_id for node_id in answer.targets if node_id not in stored][: wanted - len(stored)]
                 if not fresh:
@@ -369,6 +368,17 @@ def _with_holder(connector: Connector, node_id: str, work: Callable[[Holder, int
 
 def _put_on(connector: Connector, node_id: str, object_hash: ObjectHash, size_bytes: int, source: Source) -> None:
     _with_holder(connector, node_id, lambda holder, errand: holder.put(object_hash, size_bytes, source, errand))
+
+
+def _await_targets(session: Session, object_hash: ObjectHash, without: list[str]) -> Flow[ObjectTargets]:
+    """The nodes to store an object on. A coordinator that has just started knows too few, until the others report."""
+    deadline_s = (yield from now()) + _REPORTED_S
+    while True:
+        answer = yield from session.coordinator.object_targets(object_hash, without)
+        is_early = len(answer.targets) <= len(answer.passed_over) and NOT_LISTED_YET in answer.passed_over.values()
+        if not is_early or (yield from now()) > deadline_s:
+            return answer
+        yield Pause(_RECHECK_S)
 
 
 def _await_holders(session: Session, object_hash: ObjectHash, nodes: frozenset[str]) -> Flow[None]:

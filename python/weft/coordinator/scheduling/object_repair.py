@@ -27,6 +27,7 @@ from typing import Final
 import msgspec
 
 from weft.api.heartbeat import OBJECT_REPORTS_MAX, CopyOrder, StoreReport, StoreTarget
+from weft.api.objects import NOT_LISTED_YET
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.placement_nodes import Roster
@@ -291,12 +292,12 @@ class ObjectRepair:
             seen = nodes.get(node.node_id)
             if seen is None:
                 reasons[node.node_id] = "it is offline"
-            elif not seen.gives:
+            elif self._beats.standing(node) is not Standing.ONLINE:
                 reasons[node.node_id] = "it is unresponsive"
             elif node.node_id in self._cut_off:
                 reasons[node.node_id] = "other machines cannot reach it"
             elif not seen.takes:
-                reasons[node.node_id] = "it has not listed its objects yet"
+                reasons[node.node_id] = NOT_LISTED_YET
             elif seen.free_bytes < found.size_bytes:
                 reasons[node.node_id] = f"it has {seen.free_bytes} bytes free"
         return reasons
