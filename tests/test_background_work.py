@@ -83,7 +83,7 @@ def test_coordinator_stops_if_a_task_that_changes_its_state_fails(name: str) -> 
     async def scenario(lab: Lab) -> None:
         await lab.serve_cluster()
         unguarded = {task.get_name(): task for task in lab.coordinator._tasks if "keep_running" not in repr(task)}
-        assert unguarded.keys() == {"writer", "terms", "shipping"}
+        assert unguarded.keys() == {"writer", "terms", "secret", "shipping"}
         await asyncio.sleep(0.01)
         unguarded[name]._fut_waiter.set_exception(AttributeError("injected"))
         with pytest.raises(AttributeError, match="injected"):

@@ -1,7 +1,7 @@
 """Rotates the secret of the cluster of `outage_run`, under its programs, and kills a process in every phase.
 
 The victims take turns, so four rotations kill each of them in each phase: the command, the writer, a follower, and the
-node of the programs' machine. Lenders are spared, because their memory would be lost with or without a rotation.
+node of the programs' machine. These programs have no replicas, so access/test_rotation.py kills the lender.
 
     python -m tests.process.rotation_run [--seed 7] [--rotations 4]
 """

@@ -18,10 +18,11 @@ from tests.process.releases import python_of
 from tests.process.rotation_run import run
 from tests.process.transfers.test_c_and_python import built_libweft
 from tests.waiting import wait_until
+from weft import config
 from weft.dataplane.encryption import coordinator_authority
 from weft.model.errors import BadToken, WeftError, WrongSecret
 from weft.model.grant import http_token, read_only_token
-from weft.model.keyring import serial_of
+from weft.model.keyring import Phase, serial_of
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240, func_only=True)]
 
@@ -196,6 +197,29 @@ def test_replicas_replace_a_lender_that_is_locked_out(site, monkeypatch):
         array[:] = 7
     with pickle.loads(pickled) as worker:
         assert (worker.array("x")[:] == 7).all()
+
+
+def test_lender_is_killed_in_every_phase(site, monkeypatch):
+    site.coordinate()
+    site.lend("bob")
+    victim = site.lend("cyd")
+    monkeypatch.setenv("WEFT_DATA_DIR", str(site.directory("ada")))
+
+    def has_entered(phase):
+        keyring = config.read_keyring(site.directory("cyd"), site.old.encode())
+        return serial_of(keyring.newest) == 1 and keyring.phase.has_reached(phase)
+
+    with weft.connect(site.url) as cluster:
+        array = cluster.array("x", (len(Phase), 1 << 20), "u1", replicas=2)
+        command = site.start("ada", "-m", "weft.cli", "secret", "rotate", "--yes")
+        for row, phase in enumerate(Phase):
+            wait_until(lambda phase=phase: has_entered(phase))
+            victim.child.kill()
+            victim = site.lend("cyd")
+            array[row] = row + 1
+        assert command.wait(DEADLINE_S) == 0
+        assert site.secret("cyd") == site.secret() != site.old
+        assert (array[:].T == [1, 2, 3, 4]).all()
 
 
 @pytest.fixture(params=["02248c6c", "222fa45c"])
