@@ -120,12 +120,15 @@ class Scenario:
         self.creator = self.start(self.user, "creator", *self.as_user, sys.executable, "-c", CREATE_ON_REQUEST)
         self.await_progress()
         self.python(FILL)
-        members = self.members()
-        used = 1 - sum(one["free_bytes"] for one in members) / sum(one["lend_bytes"] for one in members)
-        assert used >= 0.8, members
-        self.incarnations = [one["incarnation"] for one in members]
+        while (used := self.used_share()) < 0.8:  # An extent that was migrating was counted twice.
+            self.python(f"import weft; weft.connect().region('padding-{time.monotonic_ns()}', size='2MiB')")
+        self.incarnations = [one["incarnation"] for one in self.members()]
         kind = self.journal.partition(":")[0]
         self.say(f"{kind}, {used:.0%} full, replicas {array_replicas} and {job_replicas}, gate {bool(mode)}")
+
+    def used_share(self):
+        members = self.members()
+        return 1 - sum(one["free_bytes"] for one in members) / sum(one["lend_bytes"] for one in members)
 
     def python(self, program):
         return self.user.run(*self.as_user, sys.executable, "-c", program)
