@@ -77,10 +77,18 @@ class Cache(Closeable):
     def put(
         self, keys: Keys, buffers: Sequence["Buffer"], *, ttl: float | None = None, lasts_s: float | None = None
     ) -> list[bool]:
-        """Store blocks, without overwriting existing ones of the same size. `write` overwrites them.
+        """Store blocks, and return for each whether it is stored or being stored by another writer.
 
-        Returns for each key whether it is stored or being stored by another writer. A block of a different size is
-        replaced. Blocks expire after `ttl` seconds. Within one call, the last block is evicted first.
+        Unlike `write`, this replaces an existing block only if that has a different size.
+
+        Args:
+            keys: Strings or bytes, of at most 512 bytes each. The last one is evicted first.
+            buffers: The content for each key.
+            ttl: Seconds after which the blocks expire.
+
+        >>> with cluster.cache("blocks", timeout=10) as cache:
+        ...     cache.put(["a"], [b"12"]), cache.get(["a", "b"], [bytearray(2), bytearray(2)])
+        ([True], [True, False])
         """
         lasts_ms = _lifetime_ms(seconds_of(ttl, lasts_s, None, "ttl"))
         return self._link.call(lambda client: client.put(keys, buffers, lasts_ms))

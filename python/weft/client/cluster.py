@@ -68,15 +68,26 @@ def connect(
     patience_s: float | None = None,
     outage_timeout: float = 0.0,
 ) -> "Cluster":
-    """Connect to the cluster whose coordinator is at `url`. No request is sent until the first call.
+    """Connect to a cluster. No request is sent until the first call.
 
-    `url` may list several coordinators, separated by commas. The client learns of the others, and follows a failover.
-    It defaults to WEFT_COORDINATOR, then COORDINATOR_HOST and COORDINATOR_PORT, then http://127.0.0.1:8080. `secret`
-    is needed to access memory; it defaults to WEFT_SECRET, then the secret file in the data directory. `holder`
-    identifies this process's attachments to others (default: host and PID). `timeout` is the limit in seconds for each
-    request, including retries (default 10, which covers a coordinator restart). `outage_timeout` is how many more
-    seconds open arrays and mappings wait for memory that is unreachable and not known to be lost. With certificates in
-    WEFT_TLS_CERT and the related variables, memory traffic uses them. Raises BadArgument for an empty secret.
+    Args:
+        url: The coordinator's URL, or a comma-separated list. The client learns of the others, and follows a failover.
+            Default: WEFT_COORDINATOR, then COORDINATOR_HOST and COORDINATOR_PORT, then the cluster of `weft up`, then
+            `http://127.0.0.1:8080`.
+        secret: Needed to access memory. Default: WEFT_SECRET, then the secret file in the data directory. With
+            certificates in WEFT_TLS_CERT and the related variables, memory traffic uses them.
+        token: The bearer token. Default: WEFT_TOKENS, then the one derived from the secret.
+        holder: Identifies this process's attachments to others. Default: its host and PID.
+        timeout: Seconds for each request, including retries. The default of 10 covers a coordinator restart.
+        outage_timeout: How many more seconds open arrays and mappings wait for memory that is unreachable and not
+            known to be lost.
+
+    Raises:
+        BadArgument: The secret is empty, or a timeout is out of range.
+
+    >>> with weft.connect(timeout=30) as cluster:
+    ...     "features" in cluster
+    False
     """
     patience_s = seconds_of(timeout, patience_s, PATIENCE_S, "timeout")
     if (outage_timeout_s := seconds_of(outage_timeout, None, 0.0, "outage_timeout")) > OUTAGE_TIMEOUT_S_MAX:
@@ -129,17 +140,29 @@ class Cluster(Session):
         temporary: bool = False,
         replace: bool = False,
     ) -> "Array":
-        """Open a shared array, or create it: filled with zeros if `shape` is given, or as a copy of `data`.
+        """Open a shared array, or create it. It reserves a multiple of 2 MiB.
 
-        `data` is anything with a shape, a dtype and slicing, such as an array of zarr, h5py or Dask. It is copied in
-        blocks, and the name appears when that is done. An existing name raises RegionExists without `replace`.
+        Args:
+            name: Its name in the cluster.
+            shape: Create it with this shape, filled with zeros, unless it exists.
+            dtype: Default: that of `data`, or float64.
+            data: Create it as a copy of anything with a shape, a dtype and slicing, such as an array of zarr, h5py or
+                Dask. It is copied in blocks, and the name appears when that is done.
+            replicas: With 2, it survives the loss of any machine. Unless it is sealed, failover needs the coordinator.
+            temporary: Delete it with the last handle that this method has returned for it, in any process.
+            replace: With `data`, replace an array or a shared value of this name.
 
-        The default `dtype` is float64. With `replicas=2` its data survives the loss of any one machine; unless it is
-        sealed, failing over needs the coordinator. A `temporary` one is deleted with the last handle that this method
-        has returned for it, in any process. It reserves a multiple of 2 MiB.
+        Raises:
+            RegionNotFound: It does not exist, and neither `shape` nor `data` is given.
+            RegionExists: `data` is given for an existing name, without `replace`.
+            BadArgument: It exists with another shape or dtype. This is a ValueError.
+            TypeError: The dtype contains objects.
+            ArrayTooLarge: The pool is full. This is a MemoryError.
 
-        Raises RegionNotFound without a shape, BadArgument (a ValueError) if the array exists with another shape or
-        dtype, TypeError for an object dtype, and ArrayTooLarge (a MemoryError) if the pool is full.
+        >>> x = cluster.array("features", shape=(1000, 2), dtype="i8")
+        >>> x[5] = [3, 4]
+        >>> cluster.array("features")[5]
+        array([3, 4])
         """
         from weft.client.arrays.handles import create_from_data, open_array
 
@@ -162,14 +185,27 @@ class Cluster(Session):
         tensors: str | None = None,
         storage_options: "Mapping[str, Any] | None" = None,
     ) -> "Array | SharedValue":
-        """Load a file or a folder, given as a path or an fsspec URL, in bounded memory.
+        """Load a file or a folder in bounded memory.
 
         A `.npy` file becomes an `Array`. Parquet and Arrow IPC become a shared Arrow table, and safetensors and `.npz`
-        a shared dict. `name` defaults to the file's without its suffix, and appears only when everything is loaded. The
-        `tensors` of a safetensors file are "torch" if PyTorch is installed, and "numpy" otherwise.
+        a shared dict.
 
-        Raises RegionExists for an existing name unless `replace` is set, BadArgument with the cause for a damaged or
-        unsupported file, and ArrayTooLarge if the pool is full.
+        Args:
+            source: A path or an fsspec URL.
+            name: It appears only when everything is loaded. Default: the file's name without its suffix.
+            replicas: The number of copies, on different machines.
+            replace: Replace an array or a shared value of this name.
+            tensors: For safetensors, "torch" or "numpy". Default: "torch" if PyTorch is installed.
+            storage_options: Passed to fsspec.
+
+        Raises:
+            RegionExists: The name exists, and `replace` is not set.
+            BadArgument: The file is damaged or unsupported.
+            ArrayTooLarge: The pool is full.
+
+        >>> np.save("counts.npy", [1, 2, 3])
+        >>> cluster.load("counts.npy").name
+        'counts'
         """
         from weft.client.formats.location import Location
         from weft.client.loading import default_name, load
@@ -199,7 +235,19 @@ class Cluster(Session):
         return {name: SharedValue(self, info) for name, info in listed.items() if info.alias and not is_array(info)}
 
     def delete(self, name: str, *, force: bool = False, missing_ok: bool = False) -> None:
-        """Delete an array or a shared value. Raises RegionInUse while a program has it mapped, unless forced."""
+        """Delete an array or a shared value.
+
+        Args:
+            name: Its name in the cluster.
+            force: Delete it even while a program has it mapped.
+            missing_ok: Do nothing if it does not exist.
+
+        Raises:
+            RegionInUse: A program has it mapped.
+            RegionNotFound: It does not exist.
+
+        >>> cluster.delete("features", missing_ok=True)
+        """
         if (info := self._named(name)) is not None:
             with suppress(RegionNotFound):
                 Region(self, info).delete(force=force)
@@ -220,10 +268,20 @@ class Cluster(Session):
         return info if is_named(info) else None
 
     def share(self, name: str, value: object, *, replicas: int = 1, allow_pickle: bool = False) -> None:
-        """Copy a value into cluster memory, and publish it under a name. It replaces an earlier one atomically.
+        """Copy a value into cluster memory, and publish it. It replaces an earlier one atomically.
 
-        The value is a NumPy, pandas, Arrow, Polars or PyTorch value, a Python scalar, or a dict, list or tuple of
-        those. Anything else raises TypeError, unless `allow_pickle` is set. `delete(name)` removes it.
+        Args:
+            name: The name for `shared` and `delete`.
+            value: A NumPy, pandas, Arrow, Polars or PyTorch value, a Python scalar, or a dict, list or tuple of those.
+            replicas: The number of copies, on different machines.
+            allow_pickle: Pickle the parts of other types.
+
+        Raises:
+            TypeError: A part has another type, and `allow_pickle` is not set.
+
+        >>> cluster.share("sales", {"year": 2024, "prices": np.arange(3)})
+        >>> "sales" in cluster
+        True
         """
         from weft.client.sharing.publishing import publish
 
@@ -236,8 +294,20 @@ class Cluster(Session):
 
         It is read-only, except that tensors are copy-on-write. Without access to /dev/userfaultfd, it is a copy if that
         fits, because system calls would fail on its remote pages.
-        `local` is how much of it may be in local memory, as for `Region.attach`. With `copy`, all of it is read at once
-        into writable memory. Pickled parts raise BadArgument unless `allow_pickle` is set, because they can run code.
+
+        Args:
+            name: The name given to `share`.
+            local: Its resident memory limit, as for `Region.attach`.
+            copy: Read all of it at once into writable memory.
+            allow_pickle: Load pickled parts, which can run code.
+
+        Raises:
+            RegionNotFound: Nothing has this name.
+            BadArgument: It has pickled parts, and `allow_pickle` is not set.
+
+        >>> cluster.share("sales", {"prices": np.arange(3)})
+        >>> cluster.shared("sales", copy=True)
+        {'prices': array([0, 1, 2])}
         """
         from weft.client.sharing.publishing import open_shared
 
@@ -246,9 +316,18 @@ class Cluster(Session):
     def join(self, name: str, *, host: str | None = None, port: int = 0) -> Member:
         """Register this process as a node, so that peers can find its endpoint by name.
 
-        Others reach it at `host` and `port`. The default host is found as for `weft node`, and again when it changes;
-        the default port is any free one. Raises ClusterNotFound before the cluster is created (`weft node` does that),
-        and IncarnationRetired while another process runs under the name.
+        Args:
+            name: The node's name.
+            host: Where others reach it. The default is found as for `weft node`, and again when it changes.
+            port: Default: any free one.
+
+        Raises:
+            ClusterNotFound: No `weft node` has created the cluster yet.
+            IncarnationRetired: Another process runs under the name.
+
+        >>> with cluster.join("prefill"), cluster.join("decode") as member:
+        ...     member.peer("prefill").name
+        'prefill'
         """
         return join(self, name, host=host, port=port)
 
@@ -257,9 +336,15 @@ class Cluster(Session):
     ) -> Cache:
         """Open a cache, creating it if needed.
 
-        `size` sets its capacity. Without it, an existing cache keeps its capacity, and a new one may use all lent
-        memory that regions do not. If a lender takes more than `timeout` seconds (default 0.1) to start responding, the
-        lookup is a miss.
+        Args:
+            name: Its name in the cluster.
+            size: Its capacity. By default, an existing cache keeps its capacity, and a new one may use all lent memory
+                that regions do not.
+            timeout: A lookup is a miss if a lender takes more seconds to start responding. Default: 0.1.
+
+        >>> with cluster.cache("results", size="16MiB", timeout=10) as cache:
+        ...     cache.write("answer", b"42", ttl=600), cache.read("answer"), cache.read("question")
+        (True, bytearray(b'42'), None)
         """
         return Cache(self, name, size, milliseconds_of(timeout, patience_ms, PATIENCE_MS, "timeout"))
 
@@ -277,14 +362,22 @@ class Cluster(Session):
         temporary: bool = False,
         elsewhere: bool = False,
     ) -> Region:
-        """Open a region, or create it if `size` is given.
+        """Open a region, or create it.
 
-        A new region is striped over at most `lenders` machines. With `replicas=2` it survives the failure of any one. A
-        `temporary` region is deleted when its last attachment closes, even if that program was killed. With
-        `elsewhere`, the local machine stores only what does not fit on others.
+        Args:
+            name: Its name in the cluster.
+            size: Create it with this size, in bytes or as in "2GiB", unless it exists.
+            lenders: Stripe it over at most this many machines.
+            replicas: With 2, it survives the failure of any one machine.
+            temporary: Delete it when its last attachment closes, even if that program was killed.
+            elsewhere: Store on this machine only what does not fit on others.
 
-        Raises RegionNotFound without a size, and BadArgument if the region exists with a different size or number of
-        replicas.
+        Raises:
+            RegionNotFound: It does not exist, and no size is given.
+            BadArgument: It exists with a different size or number of replicas.
+
+        >>> cluster.region("scratch", size="4MiB").size_bytes
+        4194304
         """
         size_bytes = None if size is None else parse_size(size)
 
@@ -317,13 +410,18 @@ class Cluster(Session):
         *,
         name: str | None = None,
     ) -> str:
-        """Store the contents of a file, pipe or buffer on `replicas` nodes, and return its hash.
+        """Store an object, and return its hash once a majority of the copies are verified and on disk.
 
-        Memory can be bytes, an array, a CPU tensor or a region. With a `name`, such as `data/train.parquet`, it can be
-        found by that too. An object that had the name before stays under its hash.
+        Args:
+            content: A path, an open file or pipe, bytes, an array, a CPU tensor or a mapped region.
+            replicas: The number of copies. The cluster makes the remaining ones later.
+            name: A name such as `data/train.parquet`. An object that had it before stays under its hash.
 
-        Returns once a majority of the copies are verified and on disk; the cluster then makes the rest. Raises
-        ObjectNotStored when no majority could be stored.
+        Raises:
+            ObjectNotStored: No majority could be stored.
+
+        >>> cluster.put(b"abc", name="data/letters")[:16]
+        'ba7816bf8f01cfea'
         """
         return self.objects.put(content, replicas, name=name).object_hash
 
@@ -334,10 +432,18 @@ class Cluster(Session):
     def get(self, object_hash: str, into: "str | os.PathLike[str] | IO[bytes] | Buffer") -> int: ...
 
     def get(self, object_hash: str, into: "str | os.PathLike[str] | IO[bytes] | Buffer | None" = None) -> bytes | int:
-        """Fetch an object, by its name, its hash or a hash prefix, and verify it.
+        """Fetch an object, verify it, and return its bytes.
 
-        Returns its bytes, or writes them to a path, an open file or memory and returns their number. Raises
-        ObjectNotFound when it was never put, and ObjectUnavailable when no copy can be read.
+        Args:
+            object_hash: Its name, its hash or a hash prefix.
+            into: Write the bytes to this path, open file or memory, and return their number.
+
+        Raises:
+            ObjectNotFound: It was never put.
+            ObjectUnavailable: No copy can be read.
+
+        >>> cluster.get(cluster.put(b"xyz"))
+        b'xyz'
         """
         return self.objects.get(object_hash, into)
 

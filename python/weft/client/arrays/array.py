@@ -40,7 +40,12 @@ class Array(ArrayReductions):
 
     `x[index]` returns a copy, and `x[index] = value` returns when every replica has the bytes. Any number of threads
     and processes may do both at once. The handle is small, and can be pickled or inherited by a forked worker.
-    Reductions such as `x.sum()` and comparisons such as `x != 0` work in blocks. Arithmetic reads the whole array.
+    Reductions take NumPy's arguments. They and comparisons work in blocks, while arithmetic reads the whole array.
+
+    >>> x = cluster.array("counts", data=[[1, 2], [3, 4]])
+    >>> x[0, 1] = 9
+    >>> x.sum(axis=0)
+    array([ 4, 13])
     """
 
     def __init__(self, link: ArrayLink, description: ArrayDescription, keep_alive: KeepAlive | None = None) -> None:
@@ -91,10 +96,19 @@ class Array(ArrayReductions):
         return Region(session, info)
 
     def read(self, index: Any = ..., *, out: NDArray[Any] | None = None) -> Any:
-        """Return `self[index]`. With `out`, a C-contiguous array of the result's shape and dtype, nothing is allocated.
+        """Return `self[index]`.
 
-        Raises IndexError as NumPy does, ArrayTooLarge if the result does not fit into local memory, and PageUnavailable
-        if a lender's part is lost or cannot be reached. The content of `out` is undefined then.
+        Args:
+            index: Integers, slices, `...`, `None`, and integer or boolean arrays.
+            out: A C-contiguous array of the result's shape and dtype to read into. It is undefined after an error.
+
+        Raises:
+            IndexError: As in NumPy.
+            ArrayTooLarge: The result does not fit into local memory.
+            PageUnavailable: A lender's part is lost or cannot be reached.
+
+        >>> cluster.array("counts", data=[1, 2, 3]).read([2, 0], out=np.empty(2, "i8"))
+        array([3, 1])
         """
         if (mask := leading_mask(index, self.shape)) is not None:
             count, row_shape = int(np.count_nonzero(mask)), self.shape[mask.ndim :]
@@ -114,10 +128,16 @@ class Array(ArrayReductions):
         return as_tensor(np.asarray(self.read(index)))
 
     def save(self, file: PathOrUrl | IO[bytes], *, storage_options: Mapping[str, Any] | None = None) -> None:
-        """Write the array to a path, an fsspec URL or an open file, in bounded memory.
+        """Write the array to a file in bounded memory. Concurrent assignments may be saved in part.
 
-        The format is `.npy`, or `.npz` or `.safetensors` with that suffix. An existing file is replaced only on
-        success. Concurrent assignments may be saved in part.
+        Args:
+            file: A path, an fsspec URL or an open file. The format is `.npy`, or `.npz` or `.safetensors` with that
+                suffix. An existing file is replaced only on success.
+            storage_options: Passed to fsspec.
+
+        >>> cluster.array("counts", data=[1, 2, 3]).save("counts.npy")
+        >>> np.load("counts.npy")
+        array([1, 2, 3])
         """
         source = BlockSource(self.shape, self._dtype, partial(read_blocks, self.shape, self._dtype, self._read_into))
         with progress(f"saving {self.name}", self.nbytes) as advance:
@@ -140,9 +160,17 @@ class Array(ArrayReductions):
     def map(self, *, local: int | str | None = None) -> NDArray[Any]:
         """Map a sealed array as a read-only, demand-paged `ndarray`.
 
-        `local` is how much of it may be in local memory, as for `Region.attach`. Without access to
-        /dev/userfaultfd, the result is a copy if that fits. Raises RegionNotSealed, and ArrayTooLarge if the array can
-        be neither paged nor copied.
+        Without access to /dev/userfaultfd, the result is a copy if that fits.
+
+        Args:
+            local: Its resident memory limit, as for `Region.attach`.
+
+        Raises:
+            RegionNotSealed: The array is not sealed.
+            ArrayTooLarge: It can be neither paged nor copied.
+
+        >>> cluster.array("counts", data=[1, 2, 3]).seal().map().tolist()
+        [1, 2, 3]
         """
         return local_view(self._link.session, self.region, "read", self._dtype, self.shape, local)
 

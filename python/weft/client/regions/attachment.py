@@ -121,11 +121,21 @@ class Attachment:
         shape: SupportsIndex | Sequence[SupportsIndex] | None = None,
         offset: int = 0,
     ) -> "NDArray[Any]":
-        """Return a zero-copy NumPy view that starts at `offset`. Pages are fetched as elements are touched."""
+        """Return a zero-copy NumPy view. Pages are fetched as elements are touched. Delete it before detaching.
+
+        Args:
+            dtype: The type of the elements.
+            shape: Default: one axis, to the end of the mapping.
+            offset: Where the view starts, in bytes.
+
+        >>> with cluster.region("scratch", size="2MiB").attach("exclusive") as memory:
+        ...     memory.numpy("f8").shape
+        (262144,)
+        """
         return self._memory.numpy(dtype, shape, offset)
 
     def arrays(self) -> AbstractContextManager[None]:
-        """Allocate new NumPy arrays in this region, including those created by unmodified libraries.
+        """Allocate new NumPy arrays in this region, including those created by unmodified libraries::
 
             with memory.arrays():
                 frame = pandas.read_parquet("sales.parquet")
@@ -170,11 +180,35 @@ class Attachment:
         timeout: float | None = None,
         timeout_ms: int | None = None,
     ) -> int:
-        """Load a range into local memory; returns the number of resident bytes. Raises PageUnavailable."""
+        """Load a range into local memory, and return the number of resident bytes.
+
+        Args:
+            offset: Where the range starts, in bytes.
+            size_bytes: Default: to the end of the mapping. At most half of the resident memory limit is loaded.
+            timeout: The limit in seconds.
+
+        Raises:
+            PageUnavailable: A page is lost or cannot be reached.
+
+        >>> with cluster.region("scratch", size="2MiB").attach("exclusive") as memory:
+        ...     memory.prefetch(0, 8192)
+        8192
+        """
         return self._memory.prefetch(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def flush(self, *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
-        """Write dirty pages back to their lenders; returns the byte count. The data then outlives this process."""
+        """Write dirty pages back to their lenders, and return the byte count. The data then outlives this process.
+
+        Args:
+            timeout: The limit in seconds. By default, a flush continues as long as it makes progress.
+
+        Raises:
+            PageUnavailable: A lender did not take its pages. They stay dirty.
+
+        >>> with cluster.region("scratch", size="2MiB").attach("exclusive") as memory:
+        ...     memory.write(0, b"abc"), memory.flush()
+        (3, 4096)
+        """
         return flush_with_failover(self._memory, self._lease, timeout_in_ms(timeout, timeout_ms))
 
     def forget(self, offset: int = 0, size_bytes: int | None = None) -> int:

@@ -127,27 +127,39 @@ class Region:
         fault_timeout_ms: int | None = None,
         congestion: str | None = None,
     ) -> Attachment:
-        """Map the region into this process, waiting until it is ready.
+        """Map the region into this process, waiting until it is ready. It may be larger than local memory.
 
-        The region may be larger than local memory. `local` limits its resident size, such as "2GiB" (default: half of
-        the free memory). Pages over the limit are evicted to lenders and faulted back in on access. Under memory
-        pressure on the program, its cgroup or the machine, more pages are evicted. `Attachment.set_local` changes the
-        limit. `fault_timeout` is how many seconds a fault may wait for a lender.
+        This connects to the lenders, so their errors surface here and not at a later page fault. A re-run notebook cell
+        gets the exclusive attachment that an earlier cell left open.
 
-        `exclusive` is read-write and allows no other attachment. `read` and `private` need a sealed region and allow
-        any number. `private` is copy-on-write, and evicts modified pages to temporary regions. An exclusive holder that
-        died on this machine is detached automatically; `takeover` fences any other. `salvage` attaches a damaged
-        region: accessing a lost page raises SIGBUS, or an exception from `read`. A re-run notebook cell gets the
-        exclusive attachment that an earlier cell left open.
+        Args:
+            mode: `exclusive` is read-write and allows no other attachment. `read` and `private` need a sealed region
+                and allow any number. `private` is copy-on-write, and evicts modified pages to temporary regions.
+            takeover: Fence another exclusive holder. One that died on this machine is detached in any case.
+            salvage: Attach a damaged region. Accessing a lost page raises SIGBUS, or an exception from `read`.
+            local: The resident memory limit, such as "2GiB". Default: half of the free memory. More is evicted under
+                memory pressure on the program, its cgroup or the machine. `Attachment.set_local` changes the limit.
+            touch_order: Prefetch in the `touch_order()` of an earlier attachment.
+            inline_faults: With `read`, fetch each page on the faulting thread. System calls such as `write(2)` then
+                fail with EFAULT on remote pages.
+            reuse_pages: Receive pages into the frames of evicted ones, which is up to 1.5 times as fast. With
+                `vmsplice`, MSG_ZEROCOPY or io_uring zero-copy sends, the receiver could get another page's content.
+            fault_timeout: How many seconds a fault may wait for a lender. Default: 5.
+            congestion: The TCP congestion control algorithm.
 
-        `touch_order` takes the `touch_order()` of an earlier attachment and prefetches in that order. `inline_faults`
-        (`read` only) fetches each page on the faulting thread; system calls such as `write(2)` then fail with EFAULT on
-        remote pages. `reuse_pages` receives pages into the frames of evicted ones, which is up to 1.5 times as fast. Do
-        not combine it with `vmsplice`, MSG_ZEROCOPY or io_uring zero-copy sends: the receiver could get another page's
-        content.
+        Raises:
+            AttachmentConflict: Another attachment excludes this one. The error names its holder.
+            RegionSealed: The mode is `exclusive`, and the region is sealed.
+            RegionNotSealed: The mode is `read` or `private`, and the region is not sealed.
+            RegionNotReady: The region is damaged.
+            NoPrivilege: This process may not handle its page faults.
 
-        Raises AttachmentConflict (naming the holder), RegionSealed, RegionNotSealed, NoPrivilege, RegionNotReady for a
-        damaged region, and lender errors, so known problems surface here and not at a later page fault.
+        >>> region = cluster.region("scratch", size="16MiB")
+        >>> with region.attach("exclusive", local="8MiB") as memory:
+        ...     memory.numpy("u1")[:] = ord("x")
+        >>> with region.seal().attach("read") as memory:
+        ...     memory.read(0, 3)
+        b'xxx'
         """
         if mode not in get_args(Mode):
             raise BadArgument(f"mode must be read, exclusive or private, not {mode!r}")

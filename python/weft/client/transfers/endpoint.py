@@ -21,14 +21,26 @@ def Endpoint(  # noqa: N802 - used like a class, and returns an instance of one.
     cluster_id: bytes | None = None,
     gpu: int | None = None,
 ) -> dataplane.Endpoint:
-    """Create a transfer endpoint that listens on `host`, on a free port by default.
+    """Create a transfer endpoint.
 
-    `gpu` is the GPU whose memory the endpoint shares. Some peers check that it is the GPU they expect.
+    With certificates in WEFT_TLS_CERT and the related variables, connections to other machines use TLS.
 
-    Only endpoints with the same secret can connect. It defaults to WEFT_SECRET, then to the secret in the data
-    directory, which the processes of one user share and which is created if missing. With certificates in WEFT_TLS_CERT
-    and the related variables, connections to other machines use TLS. Raises `Misconfigured`, and `BadArgument` for an
-    empty secret.
+    Args:
+        name: The name that peers see.
+        host: The address to listen on.
+        port: Default: any free one.
+        secret: Only endpoints with the same secret can connect. Default: WEFT_SECRET, then the secret in the data
+            directory, which the processes of one user share and which is created if missing.
+        cluster_id: Only endpoints with the same ID can connect.
+        gpu: The GPU whose memory the endpoint shares. Some peers check that it is the GPU they expect.
+
+    Raises:
+        BadArgument: The secret is empty.
+        Misconfigured: An environment variable is invalid.
+
+    >>> with weft.Endpoint() as owner, owner.register(bytearray(b"abc")) as memory, weft.Endpoint() as reader:
+    ...     reader.connect(owner.metadata).read_now(memory.advertise(), into := bytearray(3)), into
+    (3, bytearray(b'abc'))
     """
     raise_open_files_limit()
     known = secret_bytes(secret) or find_secret(os.environ) or create_secret(data_directory(os.environ))
