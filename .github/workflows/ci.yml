@@ -49,3 +49,23 @@ jobs:
           name: wheels
           path: dist/*.whl
           if-no-files-found: error
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: [test, wheels]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: wheels
+      - name: Attach the wheels, which must have the tag's version
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          ls weft_memory-"${GITHUB_REF_NAME#v}"-*.whl
+          gh release view "$GITHUB_REF_NAME" || gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md."
+          gh release upload "$GITHUB_REF_NAME" ./*.whl --clobber
