@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-README_PAGES = (ROOT / "README.md", ROOT / "docs" / "arrays.md")
+README_PAGES = (ROOT / "README.md", ROOT / "docs" / "arrays.md", ROOT / "docs" / "shared-values.md")
 PROGRAM = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 DEADLINE_S = 90.0
 ROLES = {"send-buffers-between-programs": ("receiver", "sender")}
@@ -68,7 +68,7 @@ def cluster(folder: Path, *, keeps_bytecode: bool = False) -> Iterator[None]:
 def run_readme() -> Iterator[str]:
     programs = [program for page in README_PAGES for program in PROGRAM.findall(page.read_text())]
     for number, program in enumerate(programs, start=1):
-        name = f"program {number} of the README and the page on arrays"
+        name = f"program {number} of the README and the pages on arrays"
         expected = re.findall(r"print\(.*\)\s+# (\S+)", program)
         printed = finish(name, start(sys.executable, "-c", program)).split()
         assert printed == expected, f"{name} printed {printed}, and its comments say {expected}"

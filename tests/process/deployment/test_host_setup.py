@@ -96,7 +96,7 @@ def test_sysctl_enables_userfaultfd_now_and_at_boot(tmp_path: Path) -> None:
     script = f"""
         echo 0 >setting && mount --bind setting {setting}
         sudo() {{ "$@" >/dev/null; }}
-        {block("recipes/run-any-program.md", "", "sudo tee")}
+        {block("requirements.md", "", "sudo tee")}
         cat {setting}
         echo 0 >{setting}
         sysctl --system --pattern unprivileged_userfaultfd >/dev/null

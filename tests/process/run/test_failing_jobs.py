@@ -67,6 +67,13 @@ def test_job_that_ignores_a_write_from_lost_memory_fails(pool, tmp_path, hidden)
     assert any("exited with 0 after it had needed a lost page" in line for line in finish(job, 128 + signal.SIGBUS))
 
 
+def test_job_of_the_readme_is_rescued(pool, in_200_mib):
+    (code,) = re.findall(r"echo '(.+)' > mean.py", (PROGRAMS.parents[2] / "README.md").read_text())
+    command = (sys.executable, "-c", code.replace("125_000_000", "30_000_000"))
+    finish(pool.crew.start("native", "-c", THROUGH_SHELL, in_200_mib, *command), -signal.SIGKILL)
+    assert "0.5" in finish(start(pool, "", *command, first=in_200_mib))
+
+
 def test_local_equal_to_the_cgroups_limit_is_lowered(pool, in_200_mib):
     (warning,) = finish(start(pool, "--local 200MiB", sys.executable, "-c", FILL.format(256), first=in_200_mib))
     assert "--local is 200.0 MiB, but this machine or cgroup has 200.0 MiB" in warning
