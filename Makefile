@@ -28,14 +28,14 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo coordinator bench-datasets bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl docs demo coordinator bench-datasets bench bench-peers bench-caches bench-jobs scale format clean
 
 # Prints the heading (1), and the targets whose names match (2), with the comments that follow `##`.
 GROUP = printf '\n%s\n' '$(1)'; grep -hE '^($(2)):.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([^:]+):.*\#\# */  make \1\t/' | expand -t 26
 
 help:
 	@$(call GROUP,Start here,demo|coordinator|test)
-	@$(call GROUP,Build and install,build|wheels?|lib[a-z_.]+|install|nixl|clean)
+	@$(call GROUP,Build and install,build|wheels?|lib[a-z_.]+|install|nixl|docs|clean)
 	@$(call GROUP,After an edit,quick|check|format|coverage)
 	@$(call GROUP,Long checks,sim|chaos|test-[a-z]+)
 	@$(call GROUP,Benchmarks,bench[a-z-]*|scale)
@@ -173,6 +173,15 @@ demo: $(BUILD)/venv  ## starts a cluster on this machine, pages real files throu
 coordinator: $(BUILD)/python  ## starts the coordinator on port 8080; needs only Python; OPTIONS="--port 8000" passes flags
 	@exec $(PYTHON) -P -m weft.coordinator $(OPTIONS)
 
+$(BUILD)/sphinx: $(BUILD)/venv docs/site/requirements.txt
+	@$(PYTHON) $(INSTALL) --constraint constraints.txt --requirement docs/site/requirements.txt
+	@touch $@
+
+docs: build $(BUILD)/sphinx  ## builds the manual as a searchable site, with the API and command references
+	@PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(PYTHON) -m sphinx --quiet --fail-on-warning --fresh-env \
+	  --conf-dir docs/site --doctree-dir $(BUILD)/doctrees . $(BUILD)/site
+	@echo "weft: open $(BUILD)/site/index.html"
+
 # Building and installing also work without the folder `tests`.
 -include tests/tests.mk
 
@@ -217,8 +226,8 @@ scale: build $(BUILD)/tools  ## what ten times the nodes, objects, regions, even
 
 format: $(BUILD)/tools  ## formats everything
 	@cargo fmt --all
-	@$(VENV)/bin/ruff format python tests benches examples
-	@$(VENV)/bin/ruff check --fix python tests benches examples
+	@$(VENV)/bin/ruff format python tests benches examples docs/site/conf.py
+	@$(VENV)/bin/ruff check --fix python tests benches examples docs/site/conf.py
 
 clean:  ## removes what was built
 	@rm -rf $(BUILD) $(VENV) target python/weft/_native.abi3.so python/weft/_native.pyi $(PRELOAD)

@@ -69,8 +69,8 @@ WITH_COMPONENT = if cargo $(1) --version >/dev/null 2>&1; then cargo $(1) $(3); 
 lint: build $(BUILD)/short-tools
 	@echo "weft: checking format, lint and types"
 	@$(call WITH_COMPONENT,fmt,rustfmt,--all --check)
-	@$(VENV)/bin/ruff format --quiet --check python tests benches examples
-	@$(VENV)/bin/ruff check --quiet python tests benches examples
+	@$(VENV)/bin/ruff format --quiet --check python tests benches examples docs/site/conf.py
+	@$(VENV)/bin/ruff check --quiet python tests benches examples docs/site/conf.py
 	@$(PYTHON) -m mypy
 
 QUICK := tests/model tests/core tests/api tests/serve tests/coordinator tests/client
@@ -116,7 +116,7 @@ test-all: test $(addprefix $(BUILD)/,tools engines gpu browser alerts terminal b
 	@$(OLDER) $(PYTEST) $(addprefix tests/process/,run/test_forked_children.py run/test_random_forks.py regions/test_far_memory.py)
 	@echo "weft: paging without userfaultfd"
 	@$(WITHOUT_USERFAULTFD) $(CARGO_TEST) --package weft-pager --tests
-	@$(MAKE) --no-print-directory test-release test-lowest
+	@$(MAKE) --no-print-directory test-release test-lowest docs
 
 test-release: build $(BUILD)/short-tools  ## weft run with the release library, for an ordinary user, with the gate and eviction by copying; as root
 	@echo "weft: weft run with the release library"

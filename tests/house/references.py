@@ -1,33 +1,22 @@
-"""Makes the pages of docs/reference that follow from the code, and puts the programs of `examples/` into the recipes.
+"""Makes the tables of errors and variables in docs/reference, and puts the programs of `examples/` into the recipes.
 
     python -m tests.house.references
 
-Names, signatures, commands, the first sentences of docstrings, codes and statuses come from the package. What a
+The first sentences of docstrings, codes and statuses come from the package. What a
 docstring does not say is in two tables beside this file: what to do about an error (`remedies.toml`), and what a
 variable means (`variables.toml`). `test_references.py` fails when a page is stale, or a table lacks something.
 """
 
-import ast
-import functools
 import inspect
 import re
-import textwrap
 import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import pairwise
 from pathlib import Path
-from typing import Any
-
-import click
 
 import weft
 from tests.house.client_stub import client_stub
 from weft import config
 from weft.api.errors import status_of_class
-from weft.api.routes import ROUTES
-from weft.cli.__main__ import weft as weft_command
-from weft.coordinator_client.operations import Operations
-from weft.coordinator_client.route_methods import ALIASES
 
 ROOT = Path(__file__).parents[2]
 PAGES = ROOT / "docs" / "reference"
@@ -67,96 +56,10 @@ def first_sentence(text: str) -> str:
     return (sentence[0] if sentence else paragraph).replace("|", r"\|")
 
 
-def current_spelling(name: str) -> str | None:
-    """Return the name that replaces an old spelling of a timeout or TTL. The reference omits the old one."""
-    old = re.fullmatch(r"(\w*timeout|patience|lasts)_m?s", name)
-    return {"patience": "timeout", "lasts": "ttl"}.get(old[1], old[1]) if old else None
-
-
-def call_of(name: str, function: Callable[..., Any]) -> str:
-    """Return how a function is called, without types: `attach(mode="read", *, local=None)`."""
-    named = inspect.signature(function).parameters
-    parameters = [
-        parameter.replace(annotation=inspect.Parameter.empty)
-        for parameter in named.values()
-        if parameter.name != "self" and current_spelling(parameter.name) not in named
-    ]
-    shown = inspect.Signature(parameters)
-    return f"{name}{shown}"
-
-
-def members_of(kind: type) -> Iterator[tuple[str, str]]:
-    """Yield how each public method and attribute of a class is used, and what it does.
-
-    Of a base class, which no page describes, only `close` is shown.
-    """
-    yield from attributes_of(kind)
-    for name, member in inspect.getmembers_static(kind):
-        if name in vars(Operations):
-            continue
-        if name.startswith("_") or not (name in vars(kind) or name == "close"):
-            continue
-        used = getattr(kind, name)
-        if callable(used):
-            if used.__name__ == name:  # Other names are kept for earlier programs.
-                yield call_of(name, used), summary_of(used)
-        elif isinstance(member, property | functools.cached_property) or inspect.isgetsetdescriptor(member):
-            yield name, summary_of(member)
-
-
-def attributes_of(kind: type) -> Iterator[tuple[str, str]]:
-    """Yield the attributes that `__init__` sets and describes, as it does with methods of the native core."""
-    if not inspect.isfunction(kind.__init__):  # type: ignore[misc]
-        return
-    [function] = ast.parse(textwrap.dedent(inspect.getsource(kind.__init__))).body  # type: ignore[misc]
-    assert isinstance(function, ast.FunctionDef)
-    for statement, after in pairwise(function.body):
-        match statement, after:
-            case ast.AnnAssign(target=ast.Attribute(attr=name)), ast.Expr(value=ast.Constant(value=str(text))):
-                yield name, first_sentence(text)
-
-
 def table(head: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> str:
     """Return a table in Markdown."""
     lines = [f"|{'|'.join(f' {cell} ' if cell else ' ' for cell in cells)}|" for cells in (head, *rows)]
     return "\n".join([lines[0], "|---" * len(head) + "|", *lines[1:]])
-
-
-def public_classes() -> dict[str, type]:
-    """Return the classes that programs use, by name. A function with a class's name stands for what it returns."""
-    public = {name: getattr(weft, name) for name in weft.__all__ if not name.startswith("_")}
-    made = {
-        name: inspect.signature(thing).return_annotation
-        for name, thing in public.items()
-        if inspect.isfunction(thing) and name[0].isupper()
-    }
-    return {name: thing for name, thing in {**public, **made}.items() if isinstance(thing, type)}
-
-
-def python_page() -> str:
-    """Describe every public name of the package."""
-    functions = {name: thing for name in weft.__all__ if inspect.isfunction(thing := getattr(weft, name))}
-    called = [(f"`{call_of(f'weft.{name}', thing)}`", summary_of(thing)) for name, thing in functions.items()]
-    sections = [
-        f"# Python API\n\n{MADE}",
-        "Use `help()` for full documentation. Timeouts and TTLs are in seconds. See also [Errors](errors.md).",
-        f"{GLOSSARY} region, lender and attachment. An *advert* is a signed remote memory descriptor.",
-        table(("Function", "Description"), called),
-    ]
-    for name, kind in public_classes().items():
-        sections += [f"## {name}", summary_of(kind)]
-        if fields := getattr(kind, "__struct_fields__", ()):
-            sections.append("Fields: " + ", ".join(f"`{field}`" for field in fields) + ".")
-        if members := [(f"`{call}`", what) for call, what in members_of(kind)]:
-            sections.append(table(("Member", "Description"), members))
-    names = {operation: f"`{alias}`, " for alias, operation in ALIASES.items()}
-    routes = [(f"{names.get(one.operation, '')}`{one.operation}`", f"`{one.method} {one.path}`") for one in ROUTES]
-    sections += [
-        "## Operations of Client and AsyncClient",
-        "Each route has a typed method whose arguments are the route's fields. Names in the same row are aliases.",
-        table(("Method", "Route"), routes),
-    ]
-    return "\n\n".join(sections) + "\n"
 
 
 def error_classes() -> dict[str, type[weft.errors.WeftError]]:
@@ -225,39 +128,6 @@ def variables_in_code() -> set[str]:
     return {word for word in words if config.settings_of({word: "1"})} - {*error_classes()}
 
 
-def commands_page() -> str:
-    """List every command with its arguments and what it does."""
-
-    aliases = {"weft get": "weft object get", "weft put": "weft object put"}
-
-    def rows_of(context: click.Context) -> Iterator[tuple[str, str]]:
-        command = context.command
-        if not isinstance(command, click.Group) or command.invoke_without_command:
-            arguments = [one.make_metavar(context) for one in command.params if isinstance(one, click.Argument)]
-            usage = " ".join([context.command_path, *arguments]).replace("|", r"\|")
-            target = aliases.get(context.command_path)
-            yield f"`{usage}`", f"Alias for `{target}`." if target else first_sentence(command.help or "")
-        if isinstance(command, click.Group):
-            for name in command.list_commands(context):
-                child = command.get_command(context, name)
-                assert child is not None
-                if not child.hidden:
-                    yield from rows_of(click.Context(child, parent=context, info_name=name))
-
-    rows = list(rows_of(click.Context(weft_command, info_name="weft")))
-    return f"""# Commands
-
-{MADE}
-
-Run any command with `--help` to see its options. Many support `--json` for machine-readable output.
-
-{GLOSSARY} extent and receipt. The *ledger* is the coordinator's event log.
-A *journal* stores that log, and a *data availability layer* replicates it as *blobs*.
-
-{table(("Command", "Description"), rows)}
-"""
-
-
 def with_programs(recipe: str) -> str:
     """Return a recipe with its programs as they are in `examples/`: each follows a comment with its path."""
 
@@ -270,8 +140,6 @@ def with_programs(recipe: str) -> str:
 
 
 MAKERS: Mapping[str, Callable[[], str]] = {
-    "commands.md": commands_page,
-    "python.md": python_page,
     "errors.md": errors_page,
     "variables.md": variables_page,
 }

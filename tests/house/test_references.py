@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import asdict, replace
 
+import weft
 from tests.house.client_stub import client_stub
 from tests.house.references import (
     CLIENT_STUB,
@@ -40,6 +41,11 @@ LAYERS = {
 @pytest.mark.parametrize("page", MAKERS)
 def test_page_is_current(page: str) -> None:
     assert (PAGES / page).read_text() == MAKERS[page](), f"docs/reference/{page} is stale; renew it: {COMMAND}"
+
+
+def test_python_reference_has_every_public_class_and_function() -> None:
+    listed = re.findall(r"^\.\. auto\w+:: weft\.(\w+)$", (PAGES / "python.md").read_text(), re.MULTILINE)
+    assert sorted(listed) == sorted(name for name in weft.__all__ if callable(getattr(weft, name)))
 
 
 def test_types_of_the_client_are_current() -> None:
