@@ -64,7 +64,7 @@ def test_machine_with_cluster_of_its_own_joins(tmp_path: Path) -> None:
 
         assert "earlier/2" in bob.type(["down", "--forget"])
         data = second.home / ".local/share/weft"
-        assert {path.name for path in data.iterdir()} == {"earlier", "up.lock", "up.log"}
+        assert {path.name for path in data.iterdir()} == {"earlier", "machine.key", "up.lock", "up.log"}
         assert (data / "earlier/1/journal.sqlite").exists()
         assert JOIN.findall(bob.type(["up", "--lend", "64MiB"]))[0] not in (to_ada, to_bob), "an old secret came back"
 
