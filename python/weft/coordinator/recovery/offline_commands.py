@@ -211,7 +211,7 @@ class OfflineLedger:
             if not survey.logs and survey.foreign_count and self._settings.is_secret_kept:
                 raise JournalFailed(
                     f"the layers hold {survey.foreign_count} blobs, none of them signed with the secret in "
-                    f"{self._settings.data_dir}; set WEFT_SECRET to the cluster's original secret"
+                    f"{self._settings.data_dir}; set WEFT_SECRET to the cluster's current secret"
                 )
             cluster_id = choose_log(survey.logs, wanted)
             end = next((log.last for log in survey.logs if log.cluster_id == cluster_id), Position(0))
