@@ -1,0 +1,140 @@
+"""One coordinator with many simulated nodes: `python -m benches.many_nodes [COUNT...]`.
+
+Each node has a connection without TLS, and sends what an idle `weft node` does: it joins, presents its key, follows the
+list of endpoints, and reports 16 peers in long-polling heartbeats. Meanwhile a client makes durable writes. The phases
+are the joins, a steady state, and the time after a SIGKILL and restart of the coordinator.
+"""
+
+import asyncio
+import json
+import os
+import random
+import re
+import secrets
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import uvloop
+
+from benches.load import TOKEN, spell
+from benches.servers import Server, bench_folder, coordinator, cpu_s_of
+from weft.api.heartbeat import BEAT_WAIT_MS, PEERS_REPORTED_MAX, BeatReply
+from weft.api.secret import KeyringReport
+from weft.client.open_files_limit import raise_open_files_limit
+from weft.keys.messages import sign
+from weft.model.keyring import Phase
+from weft.receipts import Domain, SigningKey
+
+JOINS_PER_S, STEADY_S, DEADLINE_S = 100, 30, 600
+RETRY_S = 5
+"""The longest pause of a node between attempts."""
+PEERS = [{"node_id": f"n{one}", "transport": "tcp", "rtt_us": 90, "tier": "fast"} for one in range(PEERS_REPORTED_MAX)]
+OBSERVED = msgspec.Raw(msgspec.json.encode({"lend_bytes": 1 << 30, "peers": PEERS}))
+CURSOR = re.compile(rb'"version":(\d+),"source":"([^"]+)"')
+
+
+class Connection:
+    """Takes less CPU time than the coordinator does for a request, which httpx would not."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+        self.streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    async def call(self, path: str, body: object = None) -> bytes:
+        """Retries while the coordinator is down or overloaded."""
+        request = spell("GET", path) if body is None else spell("POST", path, msgspec.json.encode(body))
+        while True:
+            try:
+                reader, writer = self.streams = self.streams or await asyncio.open_connection("127.0.0.1", self.port)
+                writer.write(request)
+                head = await reader.readuntil(b"\r\n\r\n")
+                content = await reader.readexactly(int(head.partition(b"content-length:")[2].split()[0]))
+                if (status := int(head[9:12])) not in (503, 504):
+                    assert status < 300, (path, content)
+                    return content
+            except (OSError, asyncio.IncompleteReadError):
+                self.close()
+            await asyncio.sleep(random.uniform(0, RETRY_S))
+
+    def close(self) -> None:
+        if self.streams is not None:
+            self.streams[1].close()
+        self.streams = None
+
+
+async def simulate_node(link: Connection, number: int, served: set[int]) -> None:
+    await asyncio.sleep(number / JOINS_PER_S)
+    name, host, key = f"n{number}", f"10.0.{number >> 8}.{number & 255}", SigningKey(os.urandom(32), Domain.MACHINE)
+    machine = {"cpu_count": 4, "memory_mb": 8192, "lend_bytes": 1 << 30, "status": "active"}
+    await link.call("/nodes", {"node_id": name, "hostname": name, "ip_address": host, **machine})
+    await link.call(f"/nodes/{name}/endpoint", {"transport_type": "tcp", "tcp_addr": host, "tcp_port": 50051})
+    report = sign(KeyringReport(node_id=name, key=key.public.hex(), phase=Phase.RETIRE, proof=""), key)
+    beat = {"incarnation": f"{number + 1:016x}", "generation": 0, "wait_ms": 0, "observations": OBSERVED}
+    version, source, keyring_version = b"0", b"", ""
+    while True:
+        reply = msgspec.json.decode(await link.call(f"/nodes/{name}/beat", beat), type=BeatReply)
+        beat |= {"generation": reply.generation, "wait_ms": max(BEAT_WAIT_MS, reply.next_wait_ms)}
+        if reply.endpoints_version != int(version):
+            ending = (await link.call(f"/endpoints?since={version.decode()}&source={source.decode()}"))[-200:]
+            ((version, source),) = CURSOR.findall(ending)
+        if reply.keyring_version != keyring_version:
+            await link.call("/secret/reports", report)
+            keyring_version = reply.keyring_version
+            served.add(number)
+
+
+def peak_mib_of(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) >> 10
+
+
+async def measure(phase: str, server: Server, is_over: Callable[[], bool]) -> None:
+    client, took_ms = Connection(server.port), []
+    began_s, cpu_s = time.monotonic(), cpu_s_of(server.pid)
+    while not took_ms or not is_over():
+        sent_s = time.monotonic()
+        await client.call("/object/register", {"hash": secrets.token_hex(32), "size": 1})
+        took_ms.append(1_000 * (time.monotonic() - sent_s))
+        await asyncio.sleep(0.1)
+    seconds, cpu_s = time.monotonic() - began_s, cpu_s_of(server.pid) - cpu_s
+    peak_mib = peak_mib_of(server.pid)
+    online = json.loads(await client.call("/cluster?members=0"))["active_nodes"]
+    client.close()
+    took_ms.sort()
+    print(
+        f"  {phase}: {seconds:.0f} s, {cpu_s / seconds:.0%} of a CPU, peak {peak_mib} MiB, {online} online, "
+        f"a write takes {took_ms[len(took_ms) // 2]:.1f} ms (at most {took_ms[-1]:.0f} ms)",
+        flush=True,
+    )
+
+
+async def run(count: int, folder: str) -> None:
+    served = set[int]()
+    async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
+        with coordinator(WEFT_DATA_DIR=folder, WEFT_TOKENS=TOKEN) as server:
+            server.call("POST", "/cluster", b'{"name": "weft", "nodes": []}')
+            links = [Connection(server.port) for _ in range(count)]
+            nodes = [group.create_task(simulate_node(link, number, served)) for number, link in enumerate(links)]
+            await measure("joining", server, lambda: len(served) == count)
+            await asyncio.sleep(STEADY_S / 2)  # Until every node has the last endpoint.
+            ends_s = time.monotonic() + STEADY_S
+            await measure("steady", server, lambda: time.monotonic() > ends_s)
+            os.kill(server.pid, signal.SIGKILL)
+        served.clear()
+        with coordinator(WEFT_DATA_DIR=folder, WEFT_TOKENS=TOKEN, COORDINATOR_PORT=str(server.port)) as server:
+            await measure("reconnecting", server, lambda: len(served) == count)
+            for node, link in zip(nodes, links, strict=True):
+                node.cancel()
+                link.close()
+
+
+if __name__ == "__main__":
+    raise_open_files_limit()
+    for size in map(int, sys.argv[1:] or (1_000, 10_000)):
+        print(f"{size} nodes", flush=True)
+        with tempfile.TemporaryDirectory(dir=bench_folder()) as directory:
+            uvloop.run(run(size, directory))
