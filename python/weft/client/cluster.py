@@ -147,7 +147,7 @@ class Cluster(Session):
             shape: Create it with this shape, filled with zeros, unless it exists.
             dtype: Default: that of `data`, or float64.
             data: Create it as a copy of anything with a shape, a dtype and slicing, such as an array of zarr, h5py or
-                Dask. It is copied in blocks, and the name appears when that is done.
+                Dask. It is copied in blocks, and unless it is temporary, the name appears when that is done.
             replicas: With 2, it survives the loss of any machine. Unless it is sealed, failover needs the coordinator.
             temporary: Delete it with the last handle that this method has returned for it, in any process.
             replace: With `data`, replace an array or a shared value of this name.
@@ -155,7 +155,7 @@ class Cluster(Session):
         Raises:
             RegionNotFound: It does not exist, and neither `shape` nor `data` is given.
             RegionExists: `data` is given for an existing name, without `replace`.
-            BadArgument: It exists with another shape or dtype. This is a ValueError.
+            BadArgument: It exists with another shape, dtype or number of replicas. This is a ValueError.
             TypeError: The dtype contains objects.
             ArrayTooLarge: The pool is full. This is a MemoryError.
 
@@ -414,7 +414,7 @@ class Cluster(Session):
 
         Args:
             content: A path, an open file or pipe, bytes, an array, a CPU tensor or a mapped region.
-            replicas: The number of copies. The cluster makes the remaining ones later.
+            replicas: The number of copies, if there are that many nodes. The cluster makes the remaining ones later.
             name: A name such as `data/train.parquet`. An object that had it before stays under its hash.
 
         Raises:
@@ -439,7 +439,7 @@ class Cluster(Session):
             into: Write the bytes to this path, open file or memory, and return their number.
 
         Raises:
-            ObjectNotFound: It was never put.
+            ObjectNotFound: No object has this name or hash.
             ObjectUnavailable: No copy can be read.
 
         >>> cluster.get(cluster.put(b"xyz"))

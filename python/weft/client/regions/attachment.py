@@ -180,7 +180,7 @@ class Attachment:
         timeout: float | None = None,
         timeout_ms: int | None = None,
     ) -> int:
-        """Load a range into local memory, and return the number of resident bytes.
+        """Load a range into local memory, and return how many of its bytes are resident.
 
         Args:
             offset: Where the range starts, in bytes.
