@@ -23,6 +23,9 @@ void evict(void *at, size_t len) {
     for (int round = 0; getenv("WEFT_RUN") && is_resident(at, len); round++) {
         CHECK(round < 1000);
         for (size_t page = 0; page < BALLAST; page += PAGE) (void)((volatile char *)ballast)[page];
+        /* A repeated scan can evict only its own pages. Scattered reads evict the oldest. */
+        unsigned seed = round;
+        for (int left = round > 1 ? 1000 : 0; left > 0; left--) (void)((volatile char *)ballast)[rand_r(&seed) % BALLAST];
         usleep(20000);
     }
 }
