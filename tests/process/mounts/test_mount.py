@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -81,6 +82,17 @@ def test_file_copied_into_objects_is_an_object(nodes: ObjectCluster, folder: Pat
     assert run("ls", str(folder / "objects/data")) == "copy\n"
     run("rm", "-r", str(folder / "objects/data"))
     assert not list(nodes.cluster.names("data"))
+
+
+def test_sealed_region_is_replaced_as_its_last_reader_closes(nodes: ObjectCluster, folder: Path) -> None:
+    nodes.cluster.region("again", size=3).seal()
+    path = folder / "regions/again"
+    # The kernel reports a close asynchronously. The timer makes that delay certain.
+    (closing := threading.Timer(0.3, path.open("rb").close)).start()
+    path.write_bytes(b"new")
+    closing.join()
+    assert path.read_bytes() == b"new"
+    path.unlink()
 
 
 def test_file_copied_into_regions_is_a_sealed_region(nodes: ObjectCluster, folder: Path, tmp_path: Path) -> None:

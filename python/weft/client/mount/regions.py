@@ -43,7 +43,7 @@ _PART_BYTES: Final = 8 << 20
 _COPIED_LOCAL_BYTES: Final = 4 * _PART_BYTES
 """How much of a region is here while a file is copied into it."""
 _RELEASED_S: Final = 5.0
-"""How long the removal of a region waits for programs that have just closed it."""
+"""How long removing or overwriting a region waits for programs that have just closed it."""
 _LISTED_S: Final = 1.0
 """How long a list answers for the regions in it. The kernel keeps what it heard for as long."""
 _FOLDER: Final = stat.S_IFDIR | 0o755
@@ -93,6 +93,8 @@ class RegionsFolder:
             if (file := self._files.get(path)) is not None:
                 return self._files.open(path, lambda: file, writes=writes)
         with self._lock:
+            if writes and path in self._attached and self._attached[path].mode == "read":
+                self._await_release(path)
             if (attached := self._attached.get(path)) is None:
                 with errors_as_numbers():
                     region = self._cluster.region(path)
@@ -126,10 +128,13 @@ class RegionsFolder:
         with suppress(FileNotFoundError) if was_open else nullcontext():
             self._delete(path)
 
-    def _delete(self, path: str) -> None:
+    def _await_release(self, path: str) -> None:
         with self._lock:
             # The kernel does not wait until a closed file is released here.
             self._released.wait_for(lambda: path not in self._attached, _RELEASED_S)
+
+    def _delete(self, path: str) -> None:
+        self._await_release(path)
         with errors_as_numbers():
             self._cluster.region(path).delete()
         self._forget_list()
