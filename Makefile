@@ -8,6 +8,8 @@ PYTHON := $(VENV)/bin/python
 BUILD := .build
 # Python compiles each module at its first import; pip would compile all of them, which takes longer than fetching them.
 INSTALL := -m pip install --quiet --disable-pip-version-check --no-compile
+# Installs the named entries of tests/environments.toml, unless they are up to date.
+SET_UP := $(PYTHON) -m tests.environments --build $(BUILD)
 # Cargo and maturin must configure PyO3 alike, or each would compile the bindings again.
 PYO3 := PYO3_CONFIG_FILE="$(CURDIR)/packaging/pyo3-config.txt" PYO3_BUILD_EXTENSION_MODULE=1
 wheels: PYO3 :=
@@ -147,15 +149,11 @@ nixl: libweft  ## builds NIXL's back end WEFT for the NIXL that python3 has, or 
 
 floors: $(BUILD)/floor/net $(BUILD)/floor/paging $(BUILD)/floor/http $(BUILD)/floor/unpack $(BUILD)/floor/copy $(BUILD)/floor/threads.so $(BUILD)/floor/gcm
 
-HAS_OPENSSL := cc -E -include openssl/evp.h -x c /dev/null
-
-$(BUILD)/openssl:
-	@$(call NEED,$(HAS_OPENSSL),libssl-dev,encrypted throughput)
-
 # Without OpenSSL's headers, this floor is not built, and the suite `arrays` reports that.
-$(BUILD)/floor/gcm: benches/floor/gcm.c benches/floor/floor.h | $(BUILD)/openssl
+$(BUILD)/floor/gcm: benches/floor/gcm.c benches/floor/floor.h
+	@python3 -m tests.environments --build $(BUILD) openssl
 	@mkdir -p $(BUILD)/floor
-	@if $(HAS_OPENSSL) >/dev/null 2>&1; then cc -O2 -Wall -Wextra -Werror $< -o $@ -lcrypto; fi
+	@if cc -E -include openssl/evp.h -x c /dev/null >/dev/null 2>&1; then cc -O2 -Wall -Wextra -Werror $< -o $@ -lcrypto; fi
 
 $(BUILD)/floor/threads.so: benches/floor/threads.c benches/floor/floor.h
 	@mkdir -p $(BUILD)/floor
@@ -173,11 +171,8 @@ demo: $(BUILD)/venv  ## starts a cluster on this machine, pages real files throu
 coordinator: $(BUILD)/python  ## starts the coordinator on port 8080; needs only Python; OPTIONS="--port 8000" passes flags
 	@exec $(PYTHON) -P -m weft.coordinator $(OPTIONS)
 
-$(BUILD)/sphinx: $(BUILD)/venv docs/site/requirements.txt
-	@$(PYTHON) $(INSTALL) --constraint constraints.txt --requirement docs/site/requirements.txt
-	@touch $@
-
-docs: build $(BUILD)/sphinx  ## builds the manual as a searchable site, with the API and command references
+docs: build  ## builds the manual as a searchable site, with the API and command references
+	@$(SET_UP) sphinx
 	@PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(PYTHON) -m sphinx --quiet --fail-on-warning --fresh-env \
 	  --conf-dir docs/site --doctree-dir $(BUILD)/doctrees . $(BUILD)/site
 	@echo "weft: open $(BUILD)/site/index.html"
@@ -185,46 +180,33 @@ docs: build $(BUILD)/sphinx  ## builds the manual as a searchable site, with the
 # Building and installing also work without the folder `tests`.
 -include tests/tests.mk
 
-bench-datasets: build $(ARRAYS)/made $(BUILD)/sources  ## the dataset cache against its source, fsspec's simplecache and rclone's cache; as root, needs micromamba
-	@$(WITH_SOURCES) $(ARRAYS)/bin/python -m benches.datasets
+bench-datasets: build  ## the dataset cache against its source, fsspec's simplecache and rclone's cache; as root, needs micromamba
+	@$(SET_UP) arrays sources seaweedfs
+	@$(WITH_SOURCES) $(BUILD)/arrays/bin/python -m benches.datasets
 
-# What figures are printed beside and Weft itself never uses has an environment of its own.
-$(BUILD)/fastapi/made: benches/fastapi.txt constraints.txt
-	@echo "weft: making an environment with FastAPI in it, to compare with"
-	@rm -rf $(BUILD)/fastapi && $(PYTHON) -m venv $(BUILD)/fastapi
-	@$(BUILD)/fastapi/bin/python $(INSTALL) --constraint constraints.txt -r benches/fastapi.txt
-	@touch $@
-
-bench: build $(BUILD)/tools floors $(BUILD)/engines $(BUILD)/fastapi/made  ## the figures, each beside its floor, in one run
+bench: build floors  ## the figures, each beside its floor, in one run
+	@$(SET_UP) tools postgres fastapi
 	@WEFT_BENCH_FASTAPI=$${WEFT_BENCH_FASTAPI:-$(BUILD)/fastapi/bin/python} $(PYTHON) -m benches
 
-$(ARRAYS)/mpi: benches/arrays/requirements.txt $(ARRAYS)/made
-	@$(UV) pip install --python $(ARRAYS) -r $<
-	@touch $@
-
-bench-peers: build $(BUILD)/tools floors $(ARRAYS)/mpi  ## transfers compared with NIXL, Mooncake, redis and memcached, and arrays with Ray, zarr and MPI
-	@status=0; $(ARRAYS)/bin/python -m benches.arrays || status=$$?; \
+bench-peers: build floors  ## transfers compared with NIXL, Mooncake, redis and memcached, and arrays with Ray, zarr and MPI
+	@$(SET_UP) tools arrays-mpi
+	@status=0; $(BUILD)/arrays/bin/python -m benches.arrays || status=$$?; \
 	  WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS="$(CURDIR)/$(NIXL)/plugins" $(PYTHON) -m benches.peers; exit $$status
 
-bench-caches: build $(BUILD)/tools $(MODELS)/made  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store
-	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.caches $(MODELS)/bin/lmcache
+bench-caches: build  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store
+	@$(SET_UP) tools models
+	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.caches $(BUILD)/models/bin/lmcache
 
-$(BUILD)/jobs/made: benches/jobs/requirements.txt $(BUILD)/CURDIR | $(BUILD)/installed
-	@echo "weft: making an environment with the programs of the benchmark"
-	@rm -rf $(BUILD)/jobs && $(PYTHON) -m venv $(BUILD)/jobs
-	@$(BUILD)/jobs/bin/python -m pip install --quiet --disable-pip-version-check -r benches/jobs/requirements.txt
-	@touch $@
-
-$(BUILD)/minimap2:
-	@$(call NEED,command -v minimap2,minimap2,real jobs)
-
-bench-jobs: build $(BUILD)/tools $(BUILD)/minimap2 $(if $(JOBS_PYTHON),,$(BUILD)/jobs/made)  ## real programs of gigabytes under weft run and with swap, as root; OPTIONS="--jobs duckdb --modes loopback" selects
+bench-jobs: build  ## real programs of gigabytes under weft run and with swap, as root; OPTIONS="--jobs duckdb --modes loopback" selects
+	@$(SET_UP) tools minimap2 $(if $(JOBS_PYTHON),,jobs)
 	@$(PYTHON) -m benches.jobs --python $(or $(JOBS_PYTHON),$(BUILD)/jobs/bin/python) $(OPTIONS)
 
-scale: build $(BUILD)/tools  ## what ten times the nodes, objects, regions, events, adverts and peers cost; fails past twelve times
+scale: build  ## what ten times the nodes, objects, regions, events, adverts and peers cost; fails past twelve times
+	@$(SET_UP) tools
 	@$(PYTHON) -m benches.scale $(SUBJECTS)
 
-format: $(BUILD)/tools  ## formats everything
+format: build  ## formats everything
+	@$(SET_UP) tools
 	@cargo fmt --all
 	@$(VENV)/bin/ruff format python tests benches examples docs/site/conf.py
 	@$(VENV)/bin/ruff check --fix python tests benches examples docs/site/conf.py

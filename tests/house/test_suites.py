@@ -1,8 +1,4 @@
-"""The test suites select the right tests, report skips, and install their packages reliably."""
-
-import os
-import subprocess
-from pathlib import Path
+"""The test suites select the right tests, and report skips."""
 
 from tests.cargo_test import summarize
 from tests.short_suite import EXCLUDED, INCLUDED, TESTS
@@ -21,11 +17,6 @@ test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; 
      Running tests/soft_roce.rs (target/debug/deps/soft_roce-0123abcd)
 soft_roce: skipped: no device
 """.splitlines()
-# The first call fails, the second finds a lock, and later ones succeed.
-APT_GET = """
-echo "$@" >>calls
-case $(wc -l <calls) in 1) exit 100 ;; 2) echo "E: Could not get lock /var/lib/apt/lists/lock"; exit 100 ;; esac
-"""
 
 
 def test_every_feature_has_a_cluster_test_in_the_short_suite() -> None:
@@ -50,16 +41,3 @@ def test_rust_report_counts_skips_and_keeps_failures() -> None:
         *CARGO_OUTPUT[8:10],
         "soft_roce: skipped: no device",
     ]
-
-
-def test_failed_installation_is_retried_and_waits_for_the_lock(tmp_path: Path) -> None:
-    for name, script in (("apt-get", APT_GET), ("id", "echo 0")):
-        (tmp_path / name).write_text(f"#!/bin/sh\n{script}")
-        (tmp_path / name).chmod(0o755)
-    (tmp_path / "tests").symlink_to(TESTS)
-    (tmp_path / "Makefile").write_text("BUILD := .\ninclude tests/tests.mk\nit:\n\t@$(call NEED,false,example,it)\n")
-    for expected_calls in (1, 4, 4):
-        subprocess.run(["make", "it"], cwd=tmp_path, env={"PATH": f"{tmp_path}:{os.environ['PATH']}"}, check=True)
-        calls = (tmp_path / "calls").read_text().splitlines()
-        assert len(calls) == expected_calls
-    assert calls[-1].endswith("install -y --no-install-recommends example")
