@@ -30,7 +30,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl docs demo coordinator bench-datasets bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl docs demo coordinator format clean
 
 # Prints the heading (1), and the targets whose names match (2), with the comments that follow `##`.
 GROUP = printf '\n%s\n' '$(1)'; grep -hE '^($(2)):.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([^:]+):.*\#\# */  make \1\t/' | expand -t 26
@@ -147,22 +147,6 @@ nixl: libweft  ## builds NIXL's back end WEFT for the NIXL that python3 has, or 
 	  test -z "$(WITH_UCCL)" || plugin UCCL $$source/src/plugins/uccl/*.cpp $$source/src/utils/serdes/serdes.cpp
 	@echo "export NIXL_PLUGIN_DIR=$(CURDIR)/$(NIXL)/plugins"
 
-floors: $(BUILD)/floor/net $(BUILD)/floor/paging $(BUILD)/floor/http $(BUILD)/floor/unpack $(BUILD)/floor/copy $(BUILD)/floor/threads.so $(BUILD)/floor/gcm
-
-# Without OpenSSL's headers, this floor is not built, and the suite `arrays` reports that.
-$(BUILD)/floor/gcm: benches/floor/gcm.c benches/floor/floor.h
-	@python3 -m tests.environments --build $(BUILD) openssl
-	@mkdir -p $(BUILD)/floor
-	@if cc -E -include openssl/evp.h -x c /dev/null >/dev/null 2>&1; then cc -O2 -Wall -Wextra -Werror $< -o $@ -lcrypto; fi
-
-$(BUILD)/floor/threads.so: benches/floor/threads.c benches/floor/floor.h
-	@mkdir -p $(BUILD)/floor
-	@cc -O2 -Wall -Wextra -Werror -pthread -shared -fPIC $< -o $@
-
-$(BUILD)/floor/%: benches/floor/%.c benches/floor/floor.h
-	@mkdir -p $(BUILD)/floor
-	@cc -O2 -Wall -Wextra -Werror -pthread $< -o $@
-
 # Without userfaultfd, `weft run` cannot work, so its library is not built.
 demo: $(BUILD)/venv  ## starts a cluster on this machine, pages real files through it, kills a lender, and runs sort under weft run
 	@$(MAKE) --silent $(BUILD)/$$($(PYTHON) packaging/has_userfaultfd.py && echo installed || echo core)
@@ -177,33 +161,8 @@ docs: build  ## builds the manual as a searchable site, with the API and command
 	  --conf-dir docs/site --doctree-dir $(BUILD)/doctrees . $(BUILD)/site
 	@echo "weft: open $(BUILD)/site/index.html"
 
-# Building and installing also work without the folder `tests`.
--include tests/tests.mk
-
-bench-datasets: build  ## the dataset cache against its source, fsspec's simplecache and rclone's cache; as root, needs micromamba
-	@$(SET_UP) arrays sources seaweedfs
-	@$(WITH_SOURCES) $(BUILD)/arrays/bin/python -m benches.datasets
-
-bench: build floors  ## the figures, each beside its floor, in one run
-	@$(SET_UP) tools postgres fastapi
-	@WEFT_BENCH_FASTAPI=$${WEFT_BENCH_FASTAPI:-$(BUILD)/fastapi/bin/python} $(PYTHON) -m benches
-
-bench-peers: build floors  ## transfers compared with NIXL, Mooncake, redis and memcached, and arrays with Ray, zarr and MPI
-	@$(SET_UP) tools arrays-mpi
-	@status=0; $(BUILD)/arrays/bin/python -m benches.arrays || status=$$?; \
-	  WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS="$(CURDIR)/$(NIXL)/plugins" $(PYTHON) -m benches.peers; exit $$status
-
-bench-caches: build  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store
-	@$(SET_UP) tools models
-	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.caches $(BUILD)/models/bin/lmcache
-
-bench-jobs: build  ## real programs of gigabytes under weft run and with swap, as root; OPTIONS="--jobs duckdb --modes loopback" selects
-	@$(SET_UP) tools minimap2 $(if $(JOBS_PYTHON),,jobs)
-	@$(PYTHON) -m benches.jobs --python $(or $(JOBS_PYTHON),$(BUILD)/jobs/bin/python) $(OPTIONS)
-
-scale: build  ## what ten times the nodes, objects, regions, events, adverts and peers cost; fails past twelve times
-	@$(SET_UP) tools
-	@$(PYTHON) -m benches.scale $(SUBJECTS)
+# Building and installing also work without the folders `tests` and `benches`.
+-include tests/tests.mk benches/benches.mk
 
 format: build  ## formats everything
 	@$(SET_UP) tools

@@ -1,4 +1,5 @@
 # The checks and test suites. The Makefile at the root includes this file.
+# $(SET_UP) installs what a suite needs: see environments.toml.
 
 .PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
 
@@ -7,6 +8,11 @@ TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload --excl
 
 CARGO_TEST := $(PYTHON) -m tests.cargo_test
 PYTEST := $(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),3)
+# SEEDS if it is set, one seed if only SEED is, and otherwise the default (1).
+SEED_COUNT = $(or $(SEEDS),$(if $(SEED),1,$(1)))
+SEED_OPTION = $(if $(SEED),--seed $(SEED))
+# Compiles Weft, its packages and the folder (1) for a guest, whose emulated CPU would need minutes for it.
+PRECOMPILE = $(PYTHON) -m compileall -q python/weft $(1) $(VENV)/lib >/dev/null || true
 
 # The libraries of all tests, for running pytest directly.
 .PHONY: $(BUILD)/tools
@@ -120,17 +126,17 @@ test-llama: build  ## job placement on a real llama-server; needs micromamba
 
 test-arrays: build  ## arrays and shared values with Dask, Ray, joblib and PyTorch, whose workers are on a second machine, and SEEDS=1000 random files against their usual readers; as root
 	@$(SET_UP) arrays
-	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) SEED=$(SEED) $(BUILD)/arrays/bin/python -m pytest -q -m 'long or not long' tests/process/arrays/test_array_engines.py tests/process/arrays/test_shared_values.py tests/process/arrays/test_loading*.py tests/process/cluster/test_url_credentials.py tests/process/arrays/test_large_files.py tests/client/test_stored_values.py
+	@SEEDS=$(call SEED_COUNT,1000) SEED=$(SEED) $(BUILD)/arrays/bin/python -m pytest -q -m 'long or not long' tests/process/arrays/test_array_engines.py tests/process/arrays/test_shared_values.py tests/process/arrays/test_loading*.py tests/process/cluster/test_url_credentials.py tests/process/arrays/test_large_files.py tests/client/test_stored_values.py
 
 WITH_SOURCES := PATH="$$PATH:$(CURDIR)/$(BUILD)/seaweedfs/bin"
 
 test-datasets: build  ## the dataset cache against its sources for SEEDS=1000, on eight hosts, in front of S3 and sshfs, and under PyTorch, zarr and h5py; as root, needs micromamba
 	@$(SET_UP) arrays sources seaweedfs datasets
-	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) SEED=$(SEED) $(WITH_SOURCES) $(BUILD)/arrays/bin/python -m pytest -q -m 'long or not long' tests/process/datasets/test_dataset_*.py
+	@SEEDS=$(call SEED_COUNT,1000) SEED=$(SEED) $(WITH_SOURCES) $(BUILD)/arrays/bin/python -m pytest -q -m 'long or not long' tests/process/datasets/test_dataset_*.py
 
 test-nfs: build  ## the dataset cache against the kernel's NFS server for SEEDS=5, in a guest
 	@$(SET_UP) tools guests modules nfs
-	@$(PYTHON) -m compileall -q python/weft tests $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
+	@$(call PRECOMPILE,tests)
 	@SEEDS=$(SEEDS) SEED=$(SEED) $(PYTHON) -m tests.kernels.nfs
 
 test-slurm: build  ## weft job and weft run under Debian's Slurm on up to four machines, for users without privileges; as root
@@ -149,13 +155,13 @@ test-rdma: build  ## real verbs in guests whose kernel has RDMA in software: lan
 	@$(SET_UP) guests verbs mpi
 	@echo "weft: building the tests over real verbs"
 	@cargo test --profile dev --no-run --package weft-verbs --package weft-engine --test soft_roce >$(BUILD)/soft_roce.log 2>&1 || { cat $(BUILD)/soft_roce.log; exit 1; }
-	@$(PYTHON) -m compileall -q python/weft $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
+	@$(call PRECOMPILE)
 	@$(PYTHON) -m tests.hardware.rdma_guests $$(sed -n 's/.*Executable.*(\(.*\))/\1/p' $(BUILD)/soft_roce.log)
 	@$(PYTHON) -m tests.hardware.mpi_over_rdma
 
 test-zswap: build  ## weft run --swap with and without zswap, in a guest with cgroup v2
 	@$(SET_UP) tools guests modules
-	@$(PYTHON) -m compileall -q python/weft benches $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
+	@$(call PRECOMPILE,benches)
 	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.swap_behind_zswap
 
 test-kernels: build  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks gate sweep" select
@@ -164,7 +170,7 @@ test-kernels: build  ## paging and fork as an ordinary user, in guests with Debi
 
 test-systemd: build  ## the manual's systemd services, in a guest
 	@$(SET_UP) tools guests modules systemd
-	@$(PYTHON) -m compileall -q python/weft benches $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
+	@$(call PRECOMPILE,benches)
 	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.systemd_services
 
 # Without a GPU, everything but the kernel's hardware tests runs on a double of CUDA's driver.
@@ -177,21 +183,21 @@ test-gpu: build  ## GPU memory of 8 B to 1 GiB between two processes; on a GPU w
 
 sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
 	@$(SET_UP) tools stress
-	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,200)) SEED=$(SEED) cargo test --quiet --package weft-paging --test fault_simulation
-	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,200)) SEED=$(SEED) cargo test --quiet --package weft-run-policy --test simulation
-	@SEEDS=$$(( 100 * $(or $(SEEDS),$(if $(SEED),1,200)) )) SEED=$(SEED) cargo test --quiet --package weft-transport --test connections fuzzing
+	@SEEDS=$(call SEED_COUNT,200) SEED=$(SEED) cargo test --quiet --package weft-paging --test fault_simulation
+	@SEEDS=$(call SEED_COUNT,200) SEED=$(SEED) cargo test --quiet --package weft-run-policy --test simulation
+	@SEEDS=$$(( 100 * $(call SEED_COUNT,200) )) SEED=$(SEED) cargo test --quiet --package weft-transport --test connections fuzzing
 	@for hidden in none after-6.1 after-5.10; do \
 	  EVICTIONS=100000 WEFT_HIDE_KERNEL_FEATURES=$$hidden cargo test --quiet --package weft-pager --test pinned_writes; done
 	@$(PYTHON) -m pytest -q -m long --numprocesses $(or $(WORKERS),3)
-	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
-	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED)) --agents 6 --regions
+	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION)
+	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION) --agents 6 --regions
 
 chaos: build  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies, then failovers, an outage and restarts under jobs; SEED=7 picks who
 	@$(SET_UP) tools postgres
-	@$(PYTHON) -m tests.process.chaos --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
-	@$(PYTHON) -m tests.process.shadow_run $(if $(SEED),--seed $(SEED))
-	@$(PYTHON) -m tests.process.shadow_run --unchanged $(if $(SEED),--seed $(SEED))
-	@$(PYTHON) -m tests.process.cache_run $(if $(SEED),--seed $(SEED))
-	@$(PYTHON) -m tests.process.array_run --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
-	@$(PYTHON) -m tests.process.outage_run --seeds $(or $(SEEDS),1) $(if $(SEED),--seed $(SEED))
-	@$(PYTHON) -m tests.process.rotation_run $(if $(SEED),--seed $(SEED))
+	@$(PYTHON) -m tests.process.chaos --seconds $(or $(SECONDS),120) $(SEED_OPTION)
+	@$(PYTHON) -m tests.process.shadow_run $(SEED_OPTION)
+	@$(PYTHON) -m tests.process.shadow_run --unchanged $(SEED_OPTION)
+	@$(PYTHON) -m tests.process.cache_run $(SEED_OPTION)
+	@$(PYTHON) -m tests.process.array_run --seconds $(or $(SECONDS),120) $(SEED_OPTION)
+	@$(PYTHON) -m tests.process.outage_run --seeds $(or $(SEEDS),1) $(SEED_OPTION)
+	@$(PYTHON) -m tests.process.rotation_run $(SEED_OPTION)

@@ -1,5 +1,6 @@
-"""The text of the Makefile, with the file that it includes."""
+"""The text of the Makefile, with the files that it includes."""
 
 from pathlib import Path
 
-MAKEFILES = "\n".join((Path(__file__).parents[2] / name).read_text() for name in ("Makefile", "tests/tests.mk"))
+_NAMES = ("Makefile", "tests/tests.mk", "benches/benches.mk")
+MAKEFILES = "\n".join((Path(__file__).parents[2] / name).read_text() for name in _NAMES)
