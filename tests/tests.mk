@@ -126,7 +126,7 @@ test-llama: build  ## job placement on a real llama-server; needs micromamba
 
 test-arrays: build  ## arrays and shared values with Dask, Ray, joblib and PyTorch, whose workers are on a second machine, and SEEDS=1000 random files against their usual readers; as root
 	@$(SET_UP) arrays
-	@SEEDS=$(call SEED_COUNT,1000) SEED=$(SEED) $(BUILD)/arrays/bin/python -m pytest -q -m 'long or not long' tests/process/arrays/test_array_engines.py tests/process/arrays/test_shared_values.py tests/process/arrays/test_loading*.py tests/process/cluster/test_url_credentials.py tests/process/arrays/test_large_files.py tests/client/test_stored_values.py
+	@SEEDS=$(call SEED_COUNT,1000) SEED=$(SEED) $(BUILD)/arrays/bin/python -m pytest -q -m 'long or not long' tests/process/arrays/test_array_engines.py tests/process/arrays/test_shared_values.py tests/process/arrays/test_loading*.py tests/process/cluster/test_url_credentials.py tests/process/arrays/test_large_files.py tests/client/test_stored_values.py 'tests/process/manual/test_docstrings.py::test_example[Array.tensor]'
 
 WITH_SOURCES := PATH="$$PATH:$(CURDIR)/$(BUILD)/seaweedfs/bin"
 

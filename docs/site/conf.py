@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 from sphinx.application import Sphinx
+from sphinx.ext.napoleon import GoogleDocstring
 
 import weft
 from weft.cli.__main__ import weft as weft_command
@@ -62,6 +63,12 @@ def _plain_signature(_app: Sphinx, kind: str, _name: str, thing: Any, *_rest: ob
     return str(inspect.Signature([one.replace(annotation=one.empty) for one in shown])), None
 
 
+def _parse_sections(app: Sphinx, kind: str, _name: str, _thing: Any, _options: object, lines: list[str]) -> None:
+    """Napoleon ignores the sections of an attribute's docstring, and the blocking methods of `Peer` are attributes."""
+    if kind == "attribute" and "Args:" in lines:
+        lines[:] = GoogleDocstring(lines, app.config).lines()
+
+
 def _load_subcommands(command: click.Command | None) -> None:
     """sphinx-click omits the lazily loaded commands of a group that also has others."""
     if isinstance(command, click.Group):
@@ -77,3 +84,4 @@ def setup(app: Sphinx) -> None:
     _load_subcommands(weft_command)
     app.connect("source-read", _add_navigation)
     app.connect("autodoc-process-signature", _plain_signature)
+    app.connect("autodoc-process-docstring", _parse_sections, priority=400)  # Before Napoleon, which has 500.

@@ -60,17 +60,50 @@ class Cache(Closeable):
         return self._link.name
 
     def exists(self, keys: Keys) -> list[bool]:
-        """Whether each key is cached. Counts as a use for LRU; a later `get` may still miss."""
+        """Whether each key is cached. Counts as a use for LRU; a later `get` may still miss.
+
+        Args:
+            keys: Strings or bytes, of at most 512 bytes each.
+
+        Raises:
+            BadArgument: A key is invalid.
+
+        >>> with cluster.cache("images", timeout=10) as cache:
+        ...     cache.write("cat", b"12"), cache.exists(["cat", "dog"])
+        (True, [True, False])
+        """
         return self._link.call(lambda client: client.exists(keys))
 
     def touch(self, keys: Keys) -> None:
-        """Mark blocks as recently used, without counting hits or misses; the first key becomes the most recent."""
+        """Mark blocks as recently used, without counting hits or misses; the first key becomes the most recent.
+
+        Args:
+            keys: Strings or bytes, of at most 512 bytes each. Missing ones are ignored.
+
+        Raises:
+            BadArgument: A key is invalid.
+
+        >>> with cluster.cache("prompts", timeout=10) as cache:
+        ...     cache.put(["first", "second"], [b"12", b"34"])
+        ...     cache.touch(["second", "first"])
+        [True, True]
+        """
         self._link.call(lambda client: client.touch(keys))
 
     def get(self, keys: Keys, buffers: Sequence["Buffer"]) -> list[bool]:
-        """Read blocks into buffers of matching size, and return whether each key was a hit.
+        """Read blocks into buffers, and return whether each key was a hit.
 
-        A miss may overwrite its buffer.
+        Args:
+            keys: Strings or bytes, of at most 512 bytes each.
+            buffers: A writable buffer of the block's size for each key. A miss may overwrite its buffer.
+
+        Raises:
+            BadArgument: A key is invalid, a buffer is read-only or not contiguous, or the two lists differ in length.
+
+        >>> into = bytearray(2)
+        >>> with cluster.cache("blocks", timeout=10) as cache:
+        ...     cache.put(["c"], [b"34"]), cache.get(["c"], [into]), into
+        ([True], [True], bytearray(b'34'))
         """
         return self._link.call(lambda client: client.get(keys, buffers))
 
@@ -86,6 +119,10 @@ class Cache(Closeable):
             buffers: The content for each key.
             ttl: Seconds after which the blocks expire.
 
+        Raises:
+            BadArgument: A key is invalid, a buffer is not contiguous, the two lists differ in length, or `ttl` is not
+                positive.
+
         >>> with cluster.cache("blocks", timeout=10) as cache:
         ...     cache.put(["a"], [b"12"]), cache.get(["a", "b"], [bytearray(2), bytearray(2)])
         ([True], [True, False])
@@ -94,13 +131,35 @@ class Cache(Closeable):
         return self._link.call(lambda client: client.put(keys, buffers, lasts_ms))
 
     def drop(self, keys: Keys) -> list[bool]:
-        """Remove blocks, and return whether each existed. An unreachable lender keeps its blocks."""
+        """Remove blocks, and return whether each existed. An unreachable lender keeps its blocks.
+
+        Args:
+            keys: Strings or bytes, of at most 512 bytes each.
+
+        Raises:
+            BadArgument: A key is invalid.
+
+        >>> with cluster.cache("pages", timeout=10) as cache:
+        ...     cache.write("home", b"12"), cache.drop(["home", "about"])
+        (True, [True, False])
+        """
         attempts: list[list[bool]] = []
         self._link.call(lambda client: attempts.append(client.remove(keys)))
         return [any(results) for results in zip(*attempts, strict=True)]
 
     def read(self, key: str | bytes) -> bytearray | None:
-        """Return a key's value, whatever its size, or None on a miss."""
+        """Return a key's value, whatever its size, or None on a miss.
+
+        Args:
+            key: A string or bytes, of at most 512 bytes.
+
+        Raises:
+            BadArgument: The key is invalid.
+
+        >>> with cluster.cache("results", timeout=10) as cache:
+        ...     cache.write("answer", b"42"), cache.read("answer"), cache.read("question")
+        (True, bytearray(b'42'), None)
+        """
         (size_bytes,) = self._link.call(lambda client: client.sizes([key], is_strict=True))
         if size_bytes is None:
             return None
@@ -110,25 +169,62 @@ class Cache(Closeable):
     def write(
         self, key: str | bytes, data: "Buffer", *, ttl: float | None = None, lasts_s: float | None = None
     ) -> bool:
-        """Set a key's value, which expires after `ttl` seconds. After True, no earlier value is read."""
+        """Set a key's value, and return whether it was stored. After True, no earlier value is read.
+
+        Args:
+            key: A string or bytes, of at most 512 bytes.
+            data: A contiguous buffer.
+            ttl: Seconds after which the value expires.
+
+        Raises:
+            BadArgument: The key or the buffer is invalid, or `ttl` is not positive.
+
+        >>> with cluster.cache("results", timeout=10) as cache:
+        ...     cache.write("state", b"old"), cache.write("state", b"new", ttl=60), cache.read("state")
+        (True, True, bytearray(b'new'))
+        """
         lasts_ms = _lifetime_ms(seconds_of(ttl, lasts_s, None, "ttl"))
         return self._link.call(lambda client: client.replace([key], [data], lasts_ms))[0]
 
     def stats(self) -> CacheStats:
-        """Fetch usage, hits and misses from each lender."""
+        """Fetch usage, hits and misses from each lender. A lender's error is not raised, but listed in `troubles`.
+
+        >>> with cluster.cache("counted", timeout=10) as cache:
+        ...     cache.write("answer", b"42"), cache.stats().total.blocks
+        (True, 1)
+        """
         answers = self._link.call(lambda client: client.counts())
         lenders = {node: CacheCounts(*counts) for node, counts, trouble in answers if trouble is None}
         troubles = {node: trouble for node, _, trouble in answers if trouble is not None}
         return CacheStats(total=CacheCounts.total(lenders.values()), lenders=lenders, troubles=troubles)
 
     def clear(self) -> None:
-        """Remove all blocks, for all programs. Raises the coordinator's error if it cannot record that."""
+        """Remove all blocks, for all programs.
+
+        Raises:
+            CacheNotFound: The cache was deleted.
+            Unreachable: The coordinator, which must record this, cannot be reached.
+
+        >>> with cluster.cache("drafts", timeout=10) as cache:
+        ...     stored = cache.write("answer", b"42")
+        ...     cache.clear()
+        ...     cache.exists(["answer"])
+        [False]
+        """
         if not self._link.retire(self._session.coordinator.clear_cache(self.name)):
             # A lender could not be told, so wait until other programs have asked the coordinator.
             time.sleep(2 * REFRESH_S)
 
     def delete(self) -> None:
-        """Delete the cache with its blocks, for all programs, and close it."""
+        """Delete the cache with its blocks, for all programs, and close it.
+
+        Raises:
+            CacheNotFound: The cache was deleted already.
+
+        >>> cluster.cache("drafts").delete()
+        >>> "drafts" in [cache.name for cache in cluster.caches()]
+        False
+        """
         self._link.retire(self._session.coordinator.delete_cache(self.name))
         self.close()
 

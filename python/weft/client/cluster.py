@@ -219,7 +219,15 @@ class Cluster(Session):
         return self.array(name) if is_array(info) else SharedValue(self, info)
 
     def arrays(self) -> "dict[str, Array]":
-        """The arrays, sorted by name."""
+        """The arrays, sorted by name.
+
+        Raises:
+            ClusterNotFound: No `weft node` has created the cluster yet.
+
+        >>> x = cluster.array("counts", data=[1, 2, 3])
+        >>> {name: array.shape for name, array in cluster.arrays().items()}
+        {'counts': (3,)}
+        """
         from weft.client.arrays.handles import array_of
         from weft.client.named_data import by_name, is_array
 
@@ -227,7 +235,15 @@ class Cluster(Session):
         return {name: array_of(self._array_link, info) for name, info in listed.items() if is_array(info)}
 
     def shared_values(self) -> "dict[str, SharedValue]":
-        """The shared values, sorted by name. None of them is read."""
+        """The shared values, sorted by name. None of them is read.
+
+        Raises:
+            ClusterNotFound: No `weft node` has created the cluster yet.
+
+        >>> cluster.share("sales", {"prices": np.arange(3)})
+        >>> list(cluster.shared_values())
+        ['sales']
+        """
         from weft.client.named_data import by_name, is_array
         from weft.client.sharing.shared_value import SharedValue
 
@@ -342,6 +358,10 @@ class Cluster(Session):
                 that regions do not.
             timeout: A lookup is a miss if a lender takes more seconds to start responding. Default: 0.1.
 
+        Raises:
+            InvalidField: The name is invalid, or the size is below 1 MiB.
+            BadArgument: `size` is not a size, or the timeout is below 1 ms.
+
         >>> with cluster.cache("results", size="16MiB", timeout=10) as cache:
         ...     cache.write("answer", b"42", ttl=600), cache.read("answer"), cache.read("question")
         (True, bytearray(b'42'), None)
@@ -448,7 +468,20 @@ class Cluster(Session):
         return self.objects.get(object_hash, into)
 
     def open(self, name: str) -> "io.BufferedReader":
-        """Open an object as a file. Only the parts that are read are fetched."""
+        """Open an object as a file. Only the parts that are read are fetched.
+
+        Args:
+            name: The object's name, its hash, or at least 16 digits of the hash.
+
+        Raises:
+            ObjectNotFound: There is no such object.
+            ObjectUnavailable: No replica can be read. Reading the file raises this.
+
+        >>> digest = cluster.put(b"abcdef", name="data/letters")
+        >>> with cluster.open("data/letters") as file:
+        ...     file.seek(4), file.read()
+        (4, b'ef')
+        """
         return self.objects.open(name)
 
     def names(self, under: str = "") -> "Iterator[NameInfo]":

@@ -117,15 +117,52 @@ class PagerHandle:
         return sorted(int(node_id) for node_id in self._known)
 
     def stats(self) -> FaultStats:
-        """Fault statistics, with the pager API's names and definitions."""
+        """Fault statistics, with the pager API's names and definitions.
+
+        Raises:
+            Closed: The pager was stopped.
+
+        >>> import mmap
+        >>> with weft.start_pager(mmap.mmap(-1, 8192), 8192, 0, 1) as pager:
+        ...     pager.stats().remote_faults
+        0
+        """
         return self._pager.stats()
 
     def get_owner(self, page: int) -> PageOwner:
-        """The owner of a page: Unknown(), Local() or Remote(node)."""
+        """The owner of a page: Unknown(), Local() or Remote(node).
+
+        Args:
+            page: The page's number, from 0.
+
+        Raises:
+            OutOfRange: The page is outside the memory.
+            Closed: The pager was stopped.
+
+        >>> import mmap
+        >>> with weft.start_pager(mmap.mmap(-1, 8192), 8192, 0, 1) as pager:
+        ...     pager.get_owner(1)
+        Unknown()
+        """
         return self._pager.get_owner(page)
 
     def set_owner(self, page: int, owner: PageOwner) -> None:
-        """Set the owner of a page that this process has not accessed yet."""
+        """Set the owner of a page that this process has not accessed yet.
+
+        Args:
+            page: The page's number, from 0.
+            owner: `Remote(node_id)`, `Local()` or `Unknown()`. Other nodes do not learn of it.
+
+        Raises:
+            OutOfRange: The page is outside the memory.
+            Closed: The pager was stopped.
+
+        >>> import mmap
+        >>> with weft.start_pager(mmap.mmap(-1, 8192), 8192, 0, 2) as pager:
+        ...     pager.set_owner(1, weft.Remote(1))
+        ...     pager.get_owner(1)
+        Remote(node_id=1)
+        """
         self._pager.set_owner(page, owner)
 
     def claim_page(self, page: int) -> bool:
@@ -325,12 +362,35 @@ def start_pager(
     port_last: int = PORT_LAST,
     secret: str | bytes | None = None,
 ) -> PagerHandle:
-    """Handle page faults in the first `size_bytes` bytes of `base`, as node `node_id` of `total_nodes`.
+    """Handle the page faults of a memory range, and fetch its pages from the nodes that own them.
 
-    `base` is an mmap, an array or an address. A node that is not in the cluster joins it until the pager stops.
-    This call registers its endpoint: the first free port of the range, at `host` or the address that reaches the
-    coordinator. Raises ClusterNotFound if there is no cluster yet, Unreachable without a coordinator, and
-    NotSupported if this kernel cannot page it. After an error nothing is left running.
+    This registers the node's endpoint. A node that is not in the cluster joins it until the pager stops. After an
+    error, nothing is left running.
+
+    Args:
+        base: An mmap, an array or an address.
+        size_bytes: How many bytes of `base` to page. Only whole pages of 4 KiB are used.
+        node_id: This node's number, from 0.
+        total_nodes: The number of nodes.
+        coordinator_url: Default: as for `connect`.
+        host: The address to listen on and to announce. Default: the one that reaches the coordinator.
+        port_first: The first port to try.
+        port_last: The last port to try.
+        secret: The cluster secret. Default: as for `connect`.
+
+    Raises:
+        BadArgument: `node_id` is out of range, or the memory is read-only, too small or not anonymous.
+        ClusterNotFound: There is no cluster yet.
+        Unreachable: The coordinator cannot be reached.
+        NotSupported: This kernel cannot page the memory.
+
+    >>> import mmap
+    >>> ours, theirs = mmap.mmap(-1, 8192), mmap.mmap(-1, 8192)
+    >>> theirs[:5] = b"hello"
+    >>> with weft.start_pager(theirs, 8192, 1, 2), weft.start_pager(ours, 8192, 0, 2) as pager:
+    ...     pager.set_owner(0, weft.Remote(1))
+    ...     ours[:5]
+    b'hello'
     """
     if not 0 <= node_id < total_nodes:
         raise BadArgument(f"there is no node {node_id}: {total_nodes} nodes are numbered from 0")

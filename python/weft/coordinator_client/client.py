@@ -39,9 +39,22 @@ _ABOUT_ONE_COORDINATOR: Final = frozenset({"show_health", "show_metrics", "show_
 
 
 class Client(Operations, Closeable):
-    """A client for the coordinator's HTTP API. It is thread-safe, and closes its connections as a context manager.
+    """Args:
+        client for the coordinator's HTTP API. It is thread-safe, and closes its connections as a context manager.
+        url: The coordinator's URL, or a comma-separated list. Default: as for `weft.connect`.
+        token: The bearer token. Default: WEFT_TOKENS, then the one derived from the secret.
+        timeout: Seconds for each request, including retries. Default: 10.
+        http: Replaces the HTTP connections, for tests.
+        clock: Replaces the clock, for tests.
+        chance: Replaces the random number generator, for tests.
 
-    Without a URL and a token it uses WEFT_COORDINATOR, WEFT_TOKENS and the secret, like every Weft program.
+    Raises:
+        Misconfigured: The URL is not an address.
+        BadArgument: The timeout is negative or not finite.
+
+    >>> with weft.Client(timeout=30) as client:
+    ...     client.found_cluster(name="lab").cluster_name
+    'lab'
     """
 
     def __init__(

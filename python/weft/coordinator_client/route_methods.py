@@ -8,6 +8,7 @@ import msgspec
 
 from weft.api.routes import ROUTES, Route
 from weft.coordinator_client.call import path_names
+from weft.coordinator_client.operation_docs import docstring_of
 from weft.model.errors import BadArgument
 
 ALIASES: Final = {
@@ -77,7 +78,7 @@ class _Operation:
             return self.call(route.operation, **by_position, **values)
 
         method.__name__, method.__qualname__ = name, f"{self._kind.__name__}.{name}"
-        method.__doc__ = f"{route.summary} ({route.method} {route.path})"
+        method.__doc__ = docstring_of(route)
         vars(method)["__signature__"] = signature_of(route)
         # Not on `owner`: that may be a subclass, whose own method has called this one through `super()`.
         setattr(self._kind, name, method)

@@ -35,9 +35,25 @@ class Registration:
         ttl: float | None = None,
         lasts_ms: int | None = None,
     ) -> Advert:
-        """Grant access to a range of the memory, by default all of it, for `ttl` seconds (one hour by default).
+        """Return a signed memory descriptor that grants peers access to a range of the memory.
 
-        Raises `OutOfRange`.
+        `advert.encode()` serializes it. `weft.Advert(data)` restores it, and raises BadArgument for other bytes.
+
+        Args:
+            offset: Where the range starts, in bytes.
+            size_bytes: Its length. Default: to the end of the memory.
+            writable: Whether peers may also write.
+            ttl: Seconds after which it expires. Default: one hour.
+
+        Raises:
+            OutOfRange: The range ends outside the memory.
+            BadArgument: The range is empty or has a negative offset, or `writable` is set for read-only memory.
+            UnknownHandle: The registration was released.
+
+        >>> with weft.Endpoint() as endpoint, endpoint.register(bytearray(8192)) as memory:
+        ...     data = memory.advertise(4096, writable=False).encode()
+        >>> weft.Advert(data).size_bytes
+        4096
         """
         # An offset beyond the end leaves no rest. A size of 1 makes the engine report the range and the size of the
         # memory.

@@ -213,7 +213,19 @@ class Endpoint(Closeable):
         return memoryview(self._native.allocate(size_bytes))  # type: ignore[arg-type]  # It is a buffer.
 
     def register(self, thing: Any) -> Registration:
-        """Register a buffer, an array or a tensor for remote access. It is pinned until released."""
+        """Register memory for remote access. It is pinned until the registration is released.
+
+        Args:
+            thing: A contiguous buffer, array or tensor.
+
+        Raises:
+            BadArgument: It is not a buffer, is not contiguous, or is empty.
+            Closed: This endpoint was closed.
+
+        >>> with weft.Endpoint() as endpoint, endpoint.register(np.zeros(512)) as memory:
+        ...     memory.size_bytes
+        4096
+        """
         number, size_bytes = self._native.register(thing)
         return Registration(self._native, number, size_bytes)
 
@@ -229,9 +241,22 @@ class Endpoint(Closeable):
         timeout_ms: int | None = None,
         plainly: bool = False,
     ) -> Peer:
-        """Connect to another endpoint, by its metadata or its address.
+        """Connect to another endpoint, with the best transport that works.
 
-        Uses the best transport that works. With `plainly` it uses TCP until `Peer.switch_transport` is called.
+        Args:
+            where: Its `metadata`, or its host and port.
+            timeout: How many seconds connecting may take.
+            plainly: Use TCP until `Peer.switch_transport` is called.
+
+        Raises:
+            BadArgument: `where` is neither metadata nor an address.
+            Unreachable: The other endpoint cannot be reached.
+            WrongCluster: It belongs to another cluster, or has another secret.
+            Closed: This endpoint was closed.
+
+        >>> with weft.Endpoint(name="owner") as owner, weft.Endpoint() as other:
+        ...     other.connect(owner.metadata).name
+        'owner'
         """
         host, port, gpu = _address(where)
         timeout_ms = timeout_in_ms(timeout, timeout_ms)
@@ -243,10 +268,21 @@ class Endpoint(Closeable):
     def accept(
         self, timeout_ms: int | None = None, *, timeout: float | None = None, plainly: bool = False
     ) -> Peer | None:
-        """Wait for a peer to connect; returns None after `timeout` seconds. `plainly` works as in `connect`.
+        """Wait for a peer to connect, and return the connection to it.
 
-        Raises `Unreachable` for one that is already gone, or whose address cannot be reached from here. The next call
-        returns the next one.
+        Args:
+            timeout: Return None after this many seconds. It is required.
+            plainly: As for `connect`.
+
+        Raises:
+            BadArgument: No timeout is given.
+            Unreachable: The peer is already gone, or cannot be reached from here. The next call returns the next one.
+            Closed: This endpoint was closed.
+
+        >>> with weft.Endpoint() as owner, weft.Endpoint(name="reader") as other:
+        ...     peer = other.connect(owner.metadata)
+        ...     owner.accept(timeout=10).name
+        'reader'
         """
         native = self._native.accept(required_timeout_in_ms(timeout, timeout_ms), plain=plainly)
         if native is None:
@@ -292,7 +328,19 @@ class Endpoint(Closeable):
         return rtt_us, tier, proximity_of(facts)
 
     def notifications(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> list[Notification]:
-        """All notifications that have arrived, oldest first. Waits up to `timeout` seconds (default 0)."""
+        """Return all notifications that have arrived since the last call, oldest first.
+
+        Args:
+            timeout: How many seconds to wait if there is none. Default: 0.
+
+        Raises:
+            Closed: This endpoint was closed.
+
+        >>> with weft.Endpoint() as owner, weft.Endpoint() as other:
+        ...     sent = other.connect(owner.metadata).notify(b"done", b"block 7").wait()
+        ...     [(one.name, one.content) for one in owner.notifications(timeout=10)]
+        [(b'done', b'block 7')]
+        """
         return [
             Notification(sender=sender, name=name, content=content)
             for sender, name, content in self._native.notifications(milliseconds_of(timeout, timeout_ms, 0, "timeout"))

@@ -85,7 +85,15 @@ class Gathering:
 
 
 class GpuUnpack:
-    """The kernel, loaded on one device, with its own stream. Raises `NotSupported` without a GPU."""
+    """The unpack kernel, loaded on one device, with its own stream.
+
+    Args:
+        device: The GPU's number.
+        grid_max: The most thread blocks of one launch.
+
+    Raises:
+        NotSupported: There is no such GPU, or the `gpu` extra is not installed.
+    """
 
     def __init__(self, device: int = 0, grid_max: int = GRID_MAX) -> None:
         core = _core()
@@ -172,6 +180,13 @@ class GpuReader(Closeable):
 
     The bounce buffer is registered with the driver, and the kernel gathers from it across the bus, without a second
     copy.
+
+    Args:
+        connection: The connection to the sender.
+        unpack: The kernel that gathers the fragments.
+
+    Raises:
+        NotSupported: The driver cannot register the bounce buffer.
     """
 
     def __init__(self, connection: BounceConnection, unpack: GpuUnpack) -> None:
@@ -188,7 +203,19 @@ class GpuReader(Closeable):
     def read(
         self, handle: int, offset: int, target: object, timeout_ms: int | None = None, *, timeout: float | None = None
     ) -> int:
-        """Fill `target` (`__cuda_array_interface__`, or address and size). Returns its size in bytes."""
+        """Fill device memory from the sender's buffer, and return its size in bytes.
+
+        Args:
+            handle: The sender's buffer, as opened on the connection.
+            offset: Where to start in that buffer, in bytes.
+            target: An object with `__cuda_array_interface__`, or an address and a size.
+            timeout: The deadline in seconds. Default: 30, plus 1 for every 10 MB.
+
+        Raises:
+            BadArgument: The target is not writable, contiguous device memory.
+            OutOfRange: The range is outside the sender's buffer.
+            TimedOut: The sender or the GPU missed the deadline.
+        """
         address, size = device_memory(target)
         # Without this, an earlier kernel that still writes to the tensor could overwrite the gathered bytes.
         self._unpack.follow(stream_of(target))

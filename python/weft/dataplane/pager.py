@@ -32,7 +32,14 @@ class Local(Struct, frozen=True):
 
 
 class Remote(Struct, frozen=True):
-    """A result of `PagerHandle.get_owner`: another node owns the page and serves it."""
+    """The owner of a page that another node serves, for `PagerHandle.get_owner` and `PagerHandle.set_owner`.
+
+    Args:
+        node_id: That node's number.
+
+    >>> weft.Remote(1).node_id
+    1
+    """
 
     node_id: int
 

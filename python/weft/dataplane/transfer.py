@@ -69,13 +69,28 @@ class Transfer:
         return cast("State", self._native.poll()[0])
 
     def poll(self) -> bool:
-        """Whether the transfer has completed; `result` then gives the outcome."""
+        """Whether the transfer has completed; `result` then gives the outcome.
+
+        >>> with weft.Endpoint() as owner, weft.Endpoint() as other:
+        ...     other.connect(owner.metadata).recv(bytearray(3)).poll()
+        False
+        """
         return self._native.poll()[0] in _TERMINAL
 
     def wait(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> int:
-        """Wait for completion and return the number of bytes transferred.
+        """Wait for completion and return the number of bytes transferred. A failed transfer raises its error.
 
-        Raises the transfer's error, `Cancelled`, or `Busy` when it is still running after `timeout` seconds.
+        Args:
+            timeout: How many seconds to wait. Default: until the transfer ends, at the latest at its own deadline.
+
+        Raises:
+            Busy: It is still running after `timeout`. It continues.
+            Cancelled: It was cancelled.
+            TimedOut: It missed its own deadline.
+
+        >>> with weft.Endpoint() as owner, weft.Endpoint() as other, owner.register(bytearray(b"abcdef")) as memory:
+        ...     other.connect(owner.metadata).read(memory.advertise(), bytearray(6)).wait(timeout=10)
+        6
         """
         return self._native.wait(timeout_in_ms(timeout, timeout_ms))
 
@@ -84,7 +99,17 @@ class Transfer:
         return self._native.result()
 
     def cancel(self) -> None:
-        """Request cancellation. It takes effect once the buffers are free, unless the transfer completes first."""
+        """Request cancellation. It takes effect once the buffers are free, unless the transfer completes first.
+
+        >>> import contextlib
+        >>> with weft.Endpoint() as owner, weft.Endpoint() as other:
+        ...     transfer = other.connect(owner.metadata).recv(bytearray(3))
+        ...     transfer.cancel()
+        ...     with contextlib.suppress(weft.errors.Cancelled):
+        ...         transfer.wait()
+        >>> transfer.state
+        'cancelled'
+        """
         self._native.cancel()
 
     def __await__(self) -> Generator[object, None, int]:

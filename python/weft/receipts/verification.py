@@ -47,9 +47,19 @@ def make_receipt(claim: Claim, run: SignedRun, tree: MerkleTree, committees: Seq
 
 
 def verify_receipt(receipt: SignedReceipt, group_key: str | None = None) -> None:
-    """Raise `BadReceipt` unless the receipt is valid.
+    """Check that a committee signed the receipt. This needs no cluster and no secret.
 
-    With `group_key`, it must be signed by the committee with this key, or by one that followed it through hand-overs.
+    Args:
+        receipt: The result of `Client.show_receipt`.
+        group_key: The trusted public key, in hexadecimal. The signers must be the committee with this key, or one that
+            followed it through key rotations. Without it, any committee is accepted.
+
+    Raises:
+        BadReceipt: The receipt is invalid. The error names the failed check.
+
+    >>> requested = client.request_receipt(workload="some work", rf=1)
+    >>> receipt = client.show_receipt("some work", wait_ms=30_000)
+    >>> weft.verify_receipt(receipt, client.show_committee().group_key)
     """
     try:
         _verify(receipt, group_key)

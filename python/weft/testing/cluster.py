@@ -46,7 +46,27 @@ _SNAPSHOT_EVENTS: Final = 300
 
 
 class Cluster:
-    """The simulated cluster. Everything in it depends only on the seed and on the calls made to it."""
+    """The simulated cluster. Everything in it depends only on the seed and on the calls made to it.
+
+    Args:
+        seed: Determines every random choice.
+        agents: The number of nodes. They are `machines["n0"]`, `machines["n1"]` and so on.
+        lend_stripes: How many stripes of 2 MiB each node lends.
+        on_memory: Keep the journal in memory that survives a crash, instead of on a simulated disk.
+        limits: The coordinator's limits.
+        cloud: Use the cloud profile.
+        layered: Add data availability layers.
+        on_chain: With `layered`, make a simulated chain the primary layer.
+        paired: Add a second coordinator on the same log.
+        out: A stream for the trace.
+
+    >>> from contextlib import closing
+    >>> from weft.testing import Cluster
+    >>> with closing(Cluster(seed=7, agents=2)) as simulated:
+    ...     simulated.start()
+    ...     simulated.loop.run_until(lambda: len(simulated.online()) == 2, 10)
+    True
+    """
 
     def __init__(
         self,
@@ -62,7 +82,6 @@ class Cluster:
         paired: bool = False,
         out: TextIO | None = None,
     ) -> None:
-        """`layered` adds layers, with a chain as primary if `on_chain`; `paired` adds a coordinator on the same log."""
         self.seed = seed
         self.cloud = cloud
         self.loop = SimulatedLoop(seed)
@@ -130,7 +149,15 @@ class Cluster:
             host.start()
 
     def start(self) -> None:
-        """Start the coordinators and every agent."""
+        """Start the coordinators and every node. They make progress only while `loop` runs.
+
+        >>> from contextlib import closing
+        >>> from weft.testing import Cluster
+        >>> with closing(Cluster(seed=7, agents=2)) as simulated:
+        ...     simulated.start()
+        ...     simulated.online()
+        set()
+        """
         self.start_hosts()
         for machine in self.machines.values():
             machine.start()
@@ -170,7 +197,16 @@ class Cluster:
         return task.result()
 
     def online(self) -> set[str]:
-        """The nodes that the coordinator counts as online now."""
+        """The nodes that the coordinator counts as online now.
+
+        >>> from contextlib import closing
+        >>> from weft.testing import Cluster
+        >>> with closing(Cluster(seed=7, agents=2)) as simulated:
+        ...     simulated.start()
+        ...     joined = simulated.loop.run_until(lambda: len(simulated.online()) == 2, 10)
+        ...     sorted(simulated.online())
+        ['n0', 'n1']
+        """
         state, coordinator = self.host.state, self.host.coordinator
         if state is None or coordinator is None:
             return set()

@@ -119,9 +119,19 @@ class SimulatedMachine:
             self._stop.set()
 
     def kill(self, *, silently: bool = False) -> None:
-        """End the agent like SIGKILL, or with `silently` like a power cut.
+        """Kill the node, as SIGKILL does. Its memory is lost.
 
-        Its memory is lost. The engines only end with the power.
+        Args:
+            silently: Cut the power instead: peers do not see its connections close, and its engines stop too.
+
+        >>> from contextlib import closing
+        >>> from weft.testing import Cluster
+        >>> with closing(Cluster(seed=7, agents=2)) as simulated:
+        ...     simulated.start()
+        ...     joined = simulated.loop.run_until(lambda: len(simulated.online()) == 2, 10)
+        ...     simulated.machines["n1"].kill()
+        ...     simulated.loop.run_until(lambda: simulated.online() == {"n0"}, 60)
+        True
         """
         process, self.process = self.process, None
         if process is None:

@@ -110,7 +110,18 @@ class SimulatedLoop(_Loop):
         self.run_until(lambda: False, duration_s)
 
     def run_until(self, holds: Callable[[], bool], limit_s: float) -> bool:
-        """Run until a condition holds, checked before time advances, or until the limit. Returns whether it holds."""
+        """Run until a condition holds, checked before time advances, or until the limit. Returns whether it holds.
+
+        Args:
+            holds: The condition.
+            limit_s: The most virtual seconds to run.
+
+        >>> from weft.testing import SimulatedLoop
+        >>> loop = SimulatedLoop(7)
+        >>> loop.run_until(lambda: False, 3600), loop.time()
+        (False, 3600.0)
+        >>> loop.close()
+        """
         deadline_s = self._now_s + limit_s
         self._enter()
         try:

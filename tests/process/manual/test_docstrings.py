@@ -1,39 +1,58 @@
-"""The examples in the docstrings of the public API print what they show, and their parameter lists are complete."""
+"""The examples in the docstrings of the public API print what they show."""
 
+import contextlib
 import doctest
-import inspect
-import re
 
 import numpy as np
 import pytest
 
 import weft
+from tests.house.public_calls import CALLS
+from tests.process.conftest import DEADLINE_S
+from tests.waiting import wait_until
+from weft.cli.demo.cluster import OWN_SETTINGS
+from weft.cli.demo.crew import Crew
 
 pytestmark = pytest.mark.process
 
-PUBLIC = [thing for name in weft.__all__ if callable(thing := getattr(weft, name))]
-MEMBERS = [one for kind in PUBLIC if inspect.isclass(kind) for _, one in inspect.getmembers(kind, inspect.isfunction)]
+
+@pytest.fixture(scope="module")
+def committee():
+    """The URL and the secret of two coordinators that sign receipts, with one storage node."""
+    secret = "a secret for tests"
+    with Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew, pytest.MonkeyPatch.context() as patch:
+        ports = [crew.ports.first, crew.ports.first + 1]
+        for port, other in (ports, reversed(ports)):
+            arguments = ("--host", "127.0.0.1", "--port", str(port), "--data-dir", str(crew.folder / str(port)))
+            peers = {"WEFT_PEERS": f"http://127.0.0.1:{other}"}
+            child = crew.start(f"coordinator {port}", "-m", "weft.coordinator", *arguments, environment=peers)
+            child.line_with("listening on", DEADLINE_S)
+        patch.setenv("WEFT_SECRET", secret)
+        with weft.Client(url := f"http://127.0.0.1:{ports[0]}") as client:
+            client.register_storage_node(id="ada", zone="a", addr="ada:1", capacity_gb=1)
+            wait_until(lambda: has_committee(client))
+        patch.undo()
+        yield url, secret
 
 
-def having(text):
-    found = [thing for thing in (*PUBLIC, *MEMBERS) if text in (thing.__doc__ or "")]
-    assert found
-    return pytest.mark.parametrize("thing", found, ids=lambda thing: thing.__qualname__)
+def has_committee(client):
+    with contextlib.suppress(weft.errors.CommitteeNotFound):
+        return client.show_committee()
 
 
-@having(">>> ")
-def test_example(thing, pool, tmp_path, monkeypatch):
+@pytest.mark.parametrize("call", [call for call in CALLS if ">>> " in call.doc], ids=lambda call: call.name)
+def test_example(call, request, tmp_path, monkeypatch):
+    if call.name == "Array.tensor":
+        pytest.importorskip("torch", reason="`make test-arrays` installs PyTorch")
+    if "receipt" in call.name or "committee" in call.name:
+        url, secret = request.getfixturevalue("committee")
+    else:
+        pool = request.getfixturevalue("own_pool" if "found_cluster" in call.doc else "pool")
+        url, secret = pool.url, pool.secret
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("WEFT_COORDINATOR", pool.url)
-    monkeypatch.setenv("WEFT_SECRET", pool.secret)
-    with weft.connect() as cluster:
-        names = {"np": np, "weft": weft, "cluster": cluster}
-        example = doctest.DocTestParser().get_doctest(thing.__doc__, names, thing.__qualname__, None, None)
+    monkeypatch.setenv("WEFT_COORDINATOR", url)
+    monkeypatch.setenv("WEFT_SECRET", secret)
+    with weft.connect() as cluster, weft.Client() as client:
+        names = {"np": np, "weft": weft, "cluster": cluster, "client": client}
+        example = doctest.DocTestParser().get_doctest(call.doc, names, call.name, None, None)
         assert doctest.DocTestRunner(verbose=False).run(example).failed == 0
-
-
-@having("Args:")
-def test_parameters_are_described(thing):
-    section = inspect.getdoc(thing).partition("Args:")[2].partition("\n\n")[0]
-    current = [name for name in inspect.signature(thing).parameters if not re.fullmatch(r"self|\w+_m?s", name)]
-    assert re.findall(r"^    (\w+):", section, re.MULTILINE) == current

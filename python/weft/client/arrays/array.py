@@ -124,7 +124,18 @@ class Array(ArrayReductions):
         return result[()] if selection.is_scalar and out is None else result
 
     def tensor(self, index: Any = ...) -> Any:
-        """Return `self[index]` as a PyTorch tensor. Unlike `torch.from_numpy`, this takes bfloat16 and float8."""
+        """Return `self[index]` as a PyTorch tensor. Unlike `torch.from_numpy`, this takes bfloat16 and float8.
+
+        Args:
+            index: As for `read`, whose errors this raises too.
+
+        Raises:
+            ModuleNotFoundError: PyTorch is not installed.
+            TypeError: PyTorch has no such dtype.
+
+        >>> cluster.array("counts", data=[1, 2, 3]).tensor(slice(1, 3))
+        tensor([2, 3])
+        """
         return as_tensor(np.asarray(self.read(index)))
 
     def save(self, file: PathOrUrl | IO[bytes], *, storage_options: Mapping[str, Any] | None = None) -> None:
@@ -134,6 +145,11 @@ class Array(ArrayReductions):
             file: A path, an fsspec URL or an open file. The format is `.npy`, or `.npz` or `.safetensors` with that
                 suffix. An existing file is replaced only on success.
             storage_options: Passed to fsspec.
+
+        Raises:
+            BadArgument: The suffix is that of another format, or the file cannot be written.
+            RegionNotFound: The array was deleted.
+            PageUnavailable: A lender's part is lost or cannot be reached.
 
         >>> cluster.array("counts", data=[1, 2, 3]).save("counts.npy")
         >>> np.load("counts.npy")
@@ -148,12 +164,29 @@ class Array(ArrayReductions):
                 counted(producer(self.name, source, ".npy"), advance)(partial(write_all, file))
 
     def seal(self) -> Self:
-        """Make the array read-only: later assignments raise RegionSealed. Reconciles the replicas."""
+        """Make the array read-only: later assignments raise RegionSealed. Reconciles the replicas.
+
+        Raises:
+            RegionNotFound: The array was deleted.
+
+        >>> cluster.array("counts", data=[1, 2, 3]).seal().region.sealed
+        True
+        """
         self.region.seal()
         return self
 
     def unseal(self) -> Self:
-        """Make the array writable again. Raises RegionInUse while a program has the array mapped."""
+        """Make the array writable again.
+
+        Raises:
+            RegionInUse: A program has the array mapped.
+            RegionNotFound: The array was deleted.
+
+        >>> x = cluster.array("counts", data=[1, 2, 3]).seal().unseal()
+        >>> x[0] = 7
+        >>> x[:]
+        array([7, 2, 3])
+        """
         self.region.unseal()
         return self
 
@@ -175,7 +208,19 @@ class Array(ArrayReductions):
         return local_view(self._link.session, self.region, "read", self._dtype, self.shape, local)
 
     def delete(self, *, force: bool = False) -> None:
-        """Delete the array. Raises RegionInUse while a program has it mapped, unless forced."""
+        """Delete the array.
+
+        Args:
+            force: Delete it even if a program has it mapped.
+
+        Raises:
+            RegionInUse: A program has it mapped, and `force` is not set.
+            RegionNotFound: The array was deleted already.
+
+        >>> cluster.array("counts", data=[1, 2, 3]).delete()
+        >>> "counts" in cluster
+        False
+        """
         self.region.delete(force=force)
 
     def __getitem__(self, index: Any) -> Any:

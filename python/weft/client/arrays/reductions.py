@@ -22,13 +22,43 @@ class ArrayReductions(ArrayProtocols):
     def sum(
         self, axis: Axes = None, dtype: DTypeLike | None = None, out: Any = None, keepdims: bool = False, **options: Any
     ) -> Any:
-        """The sum of the elements, computed in blocks."""
+        """The sum of the elements, computed in blocks.
+
+        Args:
+            axis: The axis or axes to reduce. Default: all.
+            dtype: The type to accumulate in.
+            out: An array for the result. With it, the whole array is read at once.
+            keepdims: Keep the reduced axes, with length 1.
+            options: NumPy's other keywords, such as `where`. With any, the whole array is read at once.
+
+        Raises:
+            numpy.exceptions.AxisError: There is no such axis.
+            PageUnavailable: A lender's part is lost or cannot be reached.
+
+        >>> cluster.array("counts", data=[[1, 2], [3, 4]]).sum(axis=0)
+        array([4, 6])
+        """
         return self._reduce("sum", axis, out, keepdims, options, dtype=dtype)
 
     def mean(
         self, axis: Axes = None, dtype: DTypeLike | None = None, out: Any = None, keepdims: bool = False, **options: Any
     ) -> Any:
-        """The arithmetic mean, computed in blocks."""
+        """The arithmetic mean, computed in blocks.
+
+        Args:
+            axis: The axis or axes to reduce. Default: all.
+            dtype: The type to accumulate in.
+            out: An array for the result. With it, the whole array is read at once.
+            keepdims: Keep the reduced axes, with length 1.
+            options: NumPy's other keywords, such as `where`. With any, the whole array is read at once.
+
+        Raises:
+            numpy.exceptions.AxisError: There is no such axis.
+            PageUnavailable: A lender's part is lost or cannot be reached.
+
+        >>> cluster.array("counts", data=[[1, 2], [3, 4]]).mean(axis=1)
+        array([1.5, 3.5])
+        """
         return self._reduce("mean", axis, out, keepdims, options, dtype=dtype)
 
     def var(
@@ -68,7 +98,21 @@ class ArrayReductions(ArrayProtocols):
         return self._reduce("any", axis, out, keepdims, options)
 
     def all(self, axis: Axes = None, out: Any = None, keepdims: bool = False, **options: Any) -> Any:
-        """Whether all elements are true, computed in blocks."""
+        """Whether all elements are true, computed in blocks.
+
+        Args:
+            axis: The axis or axes to reduce. Default: all.
+            out: An array for the result. With it, the whole array is read at once.
+            keepdims: Keep the reduced axes, with length 1.
+            options: NumPy's other keywords, such as `where`. With any, the whole array is read at once.
+
+        Raises:
+            numpy.exceptions.AxisError: There is no such axis.
+            PageUnavailable: A lender's part is lost or cannot be reached.
+
+        >>> cluster.array("counts", data=[[1, 0], [3, 4]]).all(axis=1)
+        array([False,  True])
+        """
         return self._reduce("all", axis, out, keepdims, options)
 
     def argmin(self, axis: int | None = None, out: Any = None, *, keepdims: bool = False) -> Any:

@@ -231,10 +231,20 @@ class Objects:
             after = page.next
 
     def remove(self, object_hash: str) -> None:
-        """Delete an object; its holders then free the space. Raises `ObjectNotFound`.
+        """Delete an object. Its holders free the space later.
 
-        With a name, the name is removed, and its object is deleted unless it has another name. A beginning of a hash is
-        not enough: the name of an object that was removed before could be the beginning of another object's hash.
+        Args:
+            object_hash: The whole hash, or a name. A name is removed, and its object is deleted unless it has another
+                name. A prefix of a hash is not accepted, because it could be the name of an object that was removed
+                before.
+
+        Raises:
+            ObjectNotFound: There is no such object.
+
+        >>> digest = cluster.put(b"temporary", name="scratch/file")
+        >>> cluster.objects.remove("scratch/file")
+        >>> list(cluster.names("scratch"))
+        []
         """
         coordinator, object_hash = self._session.coordinator, without_scheme(object_hash)
         try:

@@ -128,6 +128,10 @@ class Attachment:
             shape: Default: one axis, to the end of the mapping.
             offset: Where the view starts, in bytes.
 
+        Raises:
+            BadArgument: The array does not fit into the mapping, or a dimension is negative.
+            Closed: The attachment was detached.
+
         >>> with cluster.region("scratch", size="2MiB").attach("exclusive") as memory:
         ...     memory.numpy("f8").shape
         (262144,)
@@ -135,20 +139,24 @@ class Attachment:
         return self._memory.numpy(dtype, shape, offset)
 
     def arrays(self) -> AbstractContextManager[None]:
-        """Allocate new NumPy arrays in this region, including those created by unmodified libraries::
+        """Allocate new NumPy arrays in this region, including those created by unmodified libraries.
 
-            with memory.arrays():
-                frame = pandas.read_parquet("sales.parquet")
-
-        This applies to arrays of at least 128 KiB that this thread creates inside the block. Other threads, and
+        This applies to arrays of at least 128 KiB that this thread creates inside the `with` block. Other threads, and
         libraries with their own allocator such as pyarrow, are unaffected. An array stays in the region after the
         block, and keeps the attachment open until it is deleted, even after the attachment's own `with` block;
-        attaching again in this process returns the same attachment. The attachment must be `exclusive` and have no
-        other buffers. The region's content is meaningless to later programs. Raises MemoryError when the region is
-        full.
+        attaching again in this process returns the same attachment. The region's content is meaningless to later
+        programs.
 
         Without access to /dev/userfaultfd, `numpy.load` and `numpy.fromfile` read through a temporary copy, and other
         system calls, such as that of `numpy.save`, raise OSError on remote pages.
+
+        Raises:
+            BadArgument: The attachment is not `exclusive`, or has other buffers.
+            MemoryError: The region is full. The allocation inside the block raises this.
+
+        >>> with cluster.region("scratch", size="16MiB").attach("exclusive") as memory, memory.arrays():
+        ...     float(np.ones(1_000_000).sum())
+        1000000.0
         """
         if self.mode != "exclusive":
             raise BadArgument(f"arrays need an attachment in mode 'exclusive', not {self.mode!r}")
@@ -159,7 +167,22 @@ class Attachment:
     def read(
         self, offset: int, size_bytes: int, *, timeout: float | None = None, timeout_ms: int | None = None
     ) -> bytes:
-        """Read a byte range. Raises PageUnavailable instead of a signal."""
+        """Return a copy of a byte range. Unlike direct access, this raises an exception instead of SIGBUS.
+
+        Args:
+            offset: Where the range starts, in bytes.
+            size_bytes: Its length.
+            timeout: How many seconds to wait for the lenders.
+
+        Raises:
+            BadArgument: The range is outside the region.
+            PageUnavailable: A page is lost, or its lender cannot be reached.
+            Closed: The attachment was detached.
+
+        >>> with cluster.region("scratch", size="2MiB").attach("exclusive") as memory:
+        ...     list(memory.read(4096, 2))
+        [0, 0]
+        """
         return self._memory.read(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def read_into(
@@ -169,7 +192,24 @@ class Attachment:
         return self._memory.read_into(offset, buffer, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def write(self, offset: int, data: "Buffer", *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
-        """Write bytes into the mapping; returns the byte count. The next `flush` sends them to the lenders."""
+        """Write bytes into the mapping; returns the byte count. The next `flush` sends them to the lenders.
+
+        Args:
+            offset: Where to write, in bytes.
+            data: A contiguous buffer.
+            timeout: How many seconds to wait for the lenders.
+
+        Raises:
+            ReadOnly: The attachment's mode is `read`.
+            OutOfRange: The data would end outside the region.
+            BadArgument: The offset is negative, or `data` is not a buffer.
+            PageUnavailable: A page that is partly overwritten cannot be fetched.
+            Closed: The attachment was detached.
+
+        >>> with cluster.region("scratch", size="2MiB").attach("exclusive") as memory:
+        ...     memory.write(100, b"abc"), memory.read(100, 3)
+        (3, b'abc')
+        """
         return self._memory.write(offset, data, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def prefetch(
@@ -212,15 +252,53 @@ class Attachment:
         return flush_with_failover(self._memory, self._lease, timeout_in_ms(timeout, timeout_ms))
 
     def forget(self, offset: int = 0, size_bytes: int | None = None) -> int:
-        """Evict a range from local memory; returns the number of bytes evicted. No writes are lost."""
+        """Evict a range from local memory; returns the number of bytes evicted. No writes are lost.
+
+        Args:
+            offset: Where the range starts, in bytes.
+            size_bytes: Its length. Default: to the end of the region.
+
+        Raises:
+            BadArgument: The range is outside the region.
+            Closed: The attachment was detached.
+
+        >>> with cluster.region("scratch", size="2MiB").attach("exclusive") as memory:
+        ...     written, evicted = memory.write(0, b"abc"), memory.forget()
+        ...     memory.read(0, 3)
+        b'abc'
+        """
         return self._memory.forget(offset, size_bytes)
 
     def set_local(self, local: int | str | None) -> None:
-        """Change the resident memory limit (the `local` argument of `Region.attach`)."""
+        """Change the resident memory limit (the `local` argument of `Region.attach`).
+
+        Args:
+            local: Bytes, or a size such as "2GiB". None is half of the free memory.
+
+        Raises:
+            BadArgument: It is not a size, or is below 8 MiB.
+            Closed: The attachment was detached.
+
+        >>> with cluster.region("scratch", size="16MiB").attach("exclusive") as memory:
+        ...     memory.set_local("8MiB")
+        ...     memory.stats().budget_bytes
+        8388608
+        """
         self._memory.set_local(None if local is None else parse_size(local))
 
     def touch_order(self) -> bytes:
-        """The order in which the program first accessed the region's pages, for `Region.attach(touch_order=…)`."""
+        """The order in which the program first accessed the region's pages, for `Region.attach(touch_order=…)`.
+
+        Raises:
+            Closed: The attachment was detached.
+
+        >>> region = cluster.region("scratch", size="2MiB").seal()
+        >>> with region.attach("read") as memory:
+        ...     first, order = memory.buffer[8192], memory.touch_order()
+        >>> with region.attach("read", touch_order=order) as memory:
+        ...     memory.buffer[8192]
+        0
+        """
         return self._memory.touch_order()
 
     @property
@@ -229,7 +307,15 @@ class Attachment:
         return self._memory.interrupted_flush
 
     def stats(self) -> FaultStats:
-        """Fault statistics, and the region's local, compressed and remote size."""
+        """Fault statistics, and the region's local, compressed and remote size.
+
+        Raises:
+            Closed: The attachment was detached.
+
+        >>> with cluster.region("scratch", size="2MiB").attach("exclusive") as memory:
+        ...     memory.stats().evicted_pages
+        0
+        """
         return self._memory.stats()
 
     @property
@@ -240,11 +326,21 @@ class Attachment:
     def detach(self, *, flush: bool = True) -> None:
         """Flush an exclusive attachment, unmap the memory and release the lease. Detaching twice is harmless.
 
-        With `flush=False`, unflushed writes are discarded. Raises StillExported while arrays or buffers of the memory
-        exist, and the error of `flush` when a lender does not accept its pages; in both cases the attachment stays
-        open. An error of the coordinator comes last, when the bytes are safe and the memory is unmapped; the lease then
-        expires by itself, or is broken when another local program attaches the region. Forked children keep a `read`
-        attachment until they detach it or exit.
+        If a lender does not accept its pages, this raises the error of `flush`, and the attachment stays open. An error
+        of the coordinator comes last, when the bytes are safe and the memory is unmapped; the lease then expires by
+        itself, or is broken when another local program attaches the region. Forked children keep a `read` attachment
+        until they detach it or exit.
+
+        Args:
+            flush: False discards unflushed writes.
+
+        Raises:
+            StillExported: Arrays or buffers of the memory still exist. The attachment stays open.
+
+        >>> memory = cluster.region("scratch", size="2MiB").attach("exclusive")
+        >>> memory.detach()
+        >>> memory.detached
+        True
         """
         # A forked child's arrays are often those of its parent, which it cannot delete. The mapping ends with them.
         if self.detached or (self.has_arrays and not self._lock.is_creator):

@@ -100,7 +100,16 @@ class Region:
         return self._info
 
     def refresh(self) -> Self:
-        """Reload the region's metadata and return `self`. Raises RegionNotFound if the region was deleted."""
+        """Reload the region's metadata and return `self`.
+
+        Raises:
+            RegionNotFound: The region was deleted.
+
+        >>> region = cluster.region("scratch", size="2MiB")
+        >>> other = cluster.region("scratch").seal()
+        >>> region.sealed, region.refresh().sealed
+        (False, True)
+        """
         self._info = self._session.ask(self._session.coordinator.region(self.name))
         return self
 
@@ -245,9 +254,16 @@ class Region:
         return attachment
 
     def seal(self) -> Self:
-        """Make the region read-only, so that many programs can attach it. Raises RegionInUse while a program may write.
+        """Make the region read-only, so that many programs can attach it, and return `self`.
 
-        The writers of an array are fenced instead, and its replicas are made equal.
+        The writers of an array are fenced, and its replicas are made equal.
+
+        Raises:
+            RegionInUse: A program has the region attached for writing.
+            RegionNotFound: The region was deleted.
+
+        >>> cluster.region("scratch", size="2MiB").seal().sealed
+        True
         """
         if self._info.state == "planned":
             self.wait_ready()
@@ -257,7 +273,15 @@ class Region:
         return self
 
     def unseal(self) -> Self:
-        """Make the region writable again. Raises RegionInUse while a program has the region attached."""
+        """Make the region writable again, and return `self`.
+
+        Raises:
+            RegionInUse: The region is sealed, and a program has it attached.
+            RegionNotFound: The region was deleted.
+
+        >>> cluster.region("scratch", size="2MiB").seal().unseal().sealed
+        False
+        """
         if self._info.state == "planned":
             self.wait_ready()
         self._info = self._ask_without_dead_holders(
@@ -268,7 +292,17 @@ class Region:
     def delete(self, *, force: bool = False) -> None:
         """Free the memory, and wait until the name can be reused.
 
-        Raises RegionInUse while attached, unless forced; TimedOut when a running lender does not release the memory.
+        Args:
+            force: Delete it even if it is attached.
+
+        Raises:
+            RegionInUse: A program has it attached, and `force` is not set.
+            RegionNotFound: The region was deleted already.
+            TimedOut: A running lender does not release the memory.
+
+        >>> cluster.region("scratch", size="2MiB").delete()
+        >>> cluster.regions()
+        []
         """
         self._ask_without_dead_holders(
             lambda: self._session.coordinator.delete_region(self.name, force=force), ends_descendants=True

@@ -46,14 +46,40 @@ class SharedValue:
         return self._info.size_bytes
 
     def open(self, *, local: int | str | None = None, copy: bool = False, allow_pickle: bool = False) -> Any:
-        """Return the value, as `Cluster.shared` does."""
+        """Return the value, as `Cluster.shared` does.
+
+        Args:
+            local: Its resident memory limit, as for `Region.attach`.
+            copy: Read all of it at once into writable memory.
+            allow_pickle: Load pickled parts, which can run code.
+
+        Raises:
+            RegionNotFound: The value was deleted.
+            BadArgument: It has pickled parts, and `allow_pickle` is not set.
+
+        >>> cluster.share("sales", {"prices": np.arange(3)})
+        >>> cluster.shared_values()["sales"].open(copy=True)
+        {'prices': array([0, 1, 2])}
+        """
         return open_shared(self._session, self.name, local, copy=copy, allow_pickle=allow_pickle)
 
     def save(self, path: PathOrUrl, *, storage_options: Mapping[str, Any] | None = None) -> None:
-        """Write it to a path or an fsspec URL in bounded memory. An existing file is replaced only on success.
+        """Write it to a file in bounded memory. An existing file is replaced only on success.
 
-        The suffix selects the format: `.parquet`, `.arrow`, `.feather` or `.arrows` for a table, `.safetensors` or
-        `.npz` for a dict of arrays or tensors, and also `.npy` for one. Raises BadArgument for other values.
+        Args:
+            path: A path or an fsspec URL. The suffix selects the format: `.parquet`, `.arrow`, `.feather` or `.arrows`
+                for a table, `.safetensors` or `.npz` for a dict of arrays or tensors, and also `.npy` for one.
+            storage_options: Passed to fsspec.
+
+        Raises:
+            BadArgument: The value has another type, the suffix does not fit it, or the file cannot be written.
+            RegionNotFound: The value was deleted.
+
+        >>> cluster.share("sales", {"prices": np.arange(3)})
+        >>> cluster.shared_values()["sales"].save("sales.npz")
+        >>> with np.load("sales.npz") as saved:
+        ...     saved["prices"]
+        array([0, 1, 2])
         """
         target, region = Location.of(path, storage_options), find_shared(self._session, self.name)
         with progress(f"saving {self.name}", region.size_bytes) as advance:
@@ -70,7 +96,20 @@ class SharedValue:
             save_table(self._paged(), target, suffix, lambda part: advance(int(part * region.size_bytes)))
 
     def delete(self, *, force: bool = False) -> None:
-        """Delete it. Raises RegionInUse while a program has it open, unless forced."""
+        """Delete it.
+
+        Args:
+            force: Delete it even if a program has it open.
+
+        Raises:
+            RegionInUse: A program has it open, and `force` is not set.
+            RegionNotFound: The value was deleted already.
+
+        >>> cluster.share("sales", {"prices": np.arange(3)})
+        >>> cluster.shared_values()["sales"].delete()
+        >>> "sales" in cluster
+        False
+        """
         find_shared(self._session, self.name).delete(force=force)
 
     def __repr__(self) -> str:

@@ -108,18 +108,48 @@ class Member(Closeable):
     def peer(self, name: str, *, timeout: float | None = None, timeout_ms: int | None = None) -> Peer:
         """Return the connection to another node's endpoint. It always uses the best transport available.
 
-        Raises EndpointNotFound when no such node registered an endpoint, and connection errors.
+        Args:
+            name: The name with which that node joined.
+            timeout: How many seconds connecting may take.
+
+        Raises:
+            EndpointNotFound: No such node has registered an endpoint.
+            Unreachable: Its endpoint cannot be reached.
+
+        >>> with cluster.join("prefill"), cluster.join("decode") as member:
+        ...     member.peer("prefill").name
+        'prefill'
         """
         if not self._transports.knows(name):
             self._refresh_records()
         return self._transports.peer(name, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def accept(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> Peer | None:
-        """Wait for a node to connect; returns None after `timeout` seconds."""
+        """Wait for a node to connect, and return the connection to it.
+
+        Args:
+            timeout: Return None after this many seconds. It is required.
+
+        Raises:
+            BadArgument: No timeout is given.
+            Unreachable: The node is already gone, or cannot be reached from here. The next call returns the next one.
+            Closed: The member was closed.
+
+        >>> with cluster.join("prefill") as prefill, cluster.join("decode") as decode:
+        ...     peer = decode.peer("prefill")
+        ...     prefill.accept(timeout=10).name
+        'decode'
+        """
         return self._transports.accept(required_timeout_in_ms(timeout, timeout_ms))
 
     def transports(self) -> list[TransportReport]:
-        """Report each peer's transport, its byte counts, and why faster transports were ruled out."""
+        """Report each peer's transport, its byte counts, and why faster transports were ruled out.
+
+        >>> with cluster.join("prefill"), cluster.join("decode") as member:
+        ...     peer = member.peer("prefill")
+        ...     [report.name for report in member.transports()]
+        ['prefill']
+        """
         return self._transports.reports()
 
     # Programs written for commit 6c64263 may call this by its earlier name.
