@@ -43,7 +43,7 @@ def calls():
 
 
 def set_up_by(text):
-    lines = re.findall(r"(?:\$\(SET_UP\)|tests\.environments --build \S+) (.+)", text)
+    lines = re.findall(r"(?:@\$\(SET_UP\)|tests\.environments --build \S+) (.+)", text)
     return {name for line in lines for name in re.findall(r"[a-z][\w-]+", line.replace("$(if", ""))}
 
 
