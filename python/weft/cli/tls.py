@@ -25,7 +25,9 @@ def tls() -> None:
 
 @tls.command()
 @click.argument("directory", type=FilePath(file_okay=False))
-@click.option("--days", type=click.IntRange(1, _DAYS_MAX), default=AUTHORITY_DAYS, show_default=True)
+@click.option(
+    "--days", type=click.IntRange(1, _DAYS_MAX), default=AUTHORITY_DAYS, show_default=True, help="Validity in days."
+)
 def init(directory: Path, days: int) -> None:
     """Create the cluster's CA in DIRECTORY: ca.pem for every machine, and ca.key, which you keep secret."""
     with failures_as_sentences():
@@ -38,7 +40,9 @@ def init(directory: Path, days: int) -> None:
 @click.argument("directory", type=FilePath(file_okay=False, exists=True))
 @click.argument("name")
 @click.argument("others", nargs=-1, metavar="[NAME]...")
-@click.option("--days", type=click.IntRange(1, _DAYS_MAX), default=CERTIFICATE_DAYS, show_default=True)
+@click.option(
+    "--days", type=click.IntRange(1, _DAYS_MAX), default=CERTIFICATE_DAYS, show_default=True, help="Validity in days."
+)
 def issue(directory: Path, name: str, others: tuple[str, ...], days: int) -> None:
     """Create a machine's certificate. NAME is its node's name; pass several names if it runs several nodes."""
     with failures_as_sentences():

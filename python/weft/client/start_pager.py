@@ -158,10 +158,12 @@ class PagerHandle:
             Closed: The pager was stopped.
 
         >>> import mmap
-        >>> with weft.start_pager(mmap.mmap(-1, 8192), 8192, 0, 2) as pager:
-        ...     pager.set_owner(1, weft.Remote(1))
-        ...     pager.get_owner(1)
-        Remote(node_id=1)
+        >>> ours, theirs = mmap.mmap(-1, 8192), mmap.mmap(-1, 8192)
+        >>> theirs[:5] = b"hello"
+        >>> with weft.start_pager(theirs, 8192, 1, 2), weft.start_pager(ours, 8192, 0, 2) as pager:
+        ...     pager.set_owner(0, weft.Remote(1))
+        ...     ours[:5]
+        b'hello'
         """
         self._pager.set_owner(page, owner)
 
@@ -362,15 +364,12 @@ def start_pager(
     port_last: int = PORT_LAST,
     secret: str | bytes | None = None,
 ) -> PagerHandle:
-    """Handle the page faults of a memory range, and fetch its pages from the nodes that own them.
-
-    This registers the node's endpoint. A node that is not in the cluster joins it until the pager stops. After an
-    error, nothing is left running.
+    """Handle the page faults of a memory range, and register this node's endpoint. An error leaves nothing running.
 
     Args:
         base: An mmap, an array or an address.
         size_bytes: How many bytes of `base` to page. Only whole pages of 4 KiB are used.
-        node_id: This node's number, from 0.
+        node_id: This node's number, from 0. A node that is not in the cluster joins it until the pager stops.
         total_nodes: The number of nodes.
         coordinator_url: Default: as for `connect`.
         host: The address to listen on and to announce. Default: the one that reaches the coordinator.
@@ -385,12 +384,9 @@ def start_pager(
         NotSupported: This kernel cannot page the memory.
 
     >>> import mmap
-    >>> ours, theirs = mmap.mmap(-1, 8192), mmap.mmap(-1, 8192)
-    >>> theirs[:5] = b"hello"
-    >>> with weft.start_pager(theirs, 8192, 1, 2), weft.start_pager(ours, 8192, 0, 2) as pager:
-    ...     pager.set_owner(0, weft.Remote(1))
-    ...     ours[:5]
-    b'hello'
+    >>> with weft.start_pager(mmap.mmap(-1, 8192), 8192, node_id=0, total_nodes=1) as pager:
+    ...     pager.claim_page(1), pager.get_owner(1)
+    (True, Local())
     """
     if not 0 <= node_id < total_nodes:
         raise BadArgument(f"there is no node {node_id}: {total_nodes} nodes are numbered from 0")

@@ -39,8 +39,9 @@ _ABOUT_ONE_COORDINATOR: Final = frozenset({"show_health", "show_metrics", "show_
 
 
 class Client(Operations, Closeable):
-    """Args:
-        client for the coordinator's HTTP API. It is thread-safe, and closes its connections as a context manager.
+    """A client for the coordinator's HTTP API. It is thread-safe, and closes its connections as a context manager.
+
+    Args:
         url: The coordinator's URL, or a comma-separated list. Default: as for `weft.connect`.
         token: The bearer token. Default: WEFT_TOKENS, then the one derived from the secret.
         timeout: Seconds for each request, including retries. Default: 10.
