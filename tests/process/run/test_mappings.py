@@ -9,6 +9,7 @@ from tests.prerequisites import needs_namespaces
 from tests.process.conftest import PROGRAMS
 from tests.process.run.test_failing_jobs import finish, start
 from tests.process.run.test_failing_jobs import pytestmark as pytestmark
+from tests.process.run.test_gate import natively
 from tests.process.run.test_preload import WHOLE_S
 from tests.waiting import wait_until
 
@@ -38,6 +39,18 @@ def test_content_survives_where_the_limit_may_not_hold(pool, program, kind, hidd
     lines = finish(start(pool, "--local 16MiB --remote 120MiB", program, kind, hidden=hidden))
     [peak_mib] = [line for line in lines if "limit is exceeded" not in line]
     assert int(peak_mib) < 64
+
+
+@in_each_mode
+def test_changes_of_evicted_memory_behave_natively(pool, tmp_path, hidden):
+    path = tmp_path / "address_space"
+    subprocess.run(["cc", "-O2", "-Wall", "-Werror", "-pthread", PROGRAMS / "address_space.c", "-o", path], check=True)
+    each = ("sh", "-c", 'for name in $("$0"); do echo $name $("$0" $name); done', str(path))
+    native = natively(*each)
+    assert {line.partition(" ")[2] for line in native} == {"right"}
+    pool.lend("large", 512)
+    lines = finish(start(pool, "--local 16MiB --remote 400MiB", *each, hidden=hidden))
+    assert [line for line in lines if not line.startswith("weft:")] == native
 
 
 @needs_namespaces
