@@ -34,6 +34,7 @@
 
 static unsigned *first, *data;
 static int is_compressible, is_written_early;
+static volatile int signal_to_raise, handled_count;
 
 static unsigned *filled(long bytes) {
     unsigned *at = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0), seed = 1;
@@ -97,7 +98,12 @@ static void write_early(void) {
 }
 
 /* This runs before the constructor of any library. */
-static void register_early(void) { pthread_atfork(NULL, NULL, write_early); }
+static void raise_early(void) {
+    int number = signal_to_raise;
+    if (number) signal_to_raise = 0, raise(number);
+}
+
+static void register_early(void) { pthread_atfork(NULL, NULL, write_early), pthread_atfork(NULL, raise_early, raise_early); }
 __attribute__((used, section(".preinit_array"))) static void (*early)(void) = register_early;
 
 static void many(int count) {
@@ -132,6 +138,23 @@ static void signals(void) {
         setitimer(ITIMER_REAL, &(struct itimerval){.it_value = {0, 1 + round % 40}}, NULL);
         for (int call = 0; call < 40; call++) madvise(first, PAGE, MADV_DODUMP);
     }
+}
+
+static void fork_again(int number) {
+    pid_t child = fork();
+    if (child == 0) _exit(zero_pages(first, MIB) != 0);
+    CHECK(waitpid(child, &number, 0) == child && number == 0);
+    handled_count++;
+}
+
+/* A signal arrives in the parent and in the child while the heap is locked. The fork changes no signal mask. */
+static void signal_in_fork(void) {
+    sigset_t before = {0}, after = {0};
+    sigaddset(&before, SIGUSR2), sigprocmask(SIG_SETMASK, &before, NULL);
+    signal(signal_to_raise = SIGUSR1, fork_again);
+    pid_t child = fork();
+    CHECK(handled_count == 1 && sigprocmask(SIG_SETMASK, NULL, &after) == 0 && memcmp(&before, &after, sizeof after) == 0);
+    child ? await_children() : _exit(0);
 }
 
 /* As Julia does with the code that it has compiled. */
@@ -280,6 +303,7 @@ int main(int count, char **words) {
     ON("many") many(atoi(words[2]));
     ON("constructor") CHECK(dlopen(words[2], RTLD_NOW));
     ON("signals") signals();
+    ON("signal-in-fork") signal_in_fork();
     ON("memory-file") memory_file();
     ON("paged-stack") paged_stack();
     ON("leave") {

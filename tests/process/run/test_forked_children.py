@@ -54,6 +54,11 @@ def test_thread_may_fault_inside_the_library(pool, program, what):
     assert output_of(pool, program, what) == ["right"]
 
 
+@pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["reported", "announced"])
+def test_handler_of_a_signal_that_arrives_during_fork_may_fork(pool, program, forks):
+    assert output_of(pool, *forks, program, "signal-in-fork") == ["right"]
+
+
 @pytest.mark.parametrize(("what", "runs"), [("killed", 1), ("killed-at-once", 12)])
 def test_child_of_a_killed_parent_keeps_its_memory(pool, program, what, runs):
     lines = output_of(pool, "sh", "-c", f"for run in $(seq {runs}); do ({program} {what} &) | cat; done")

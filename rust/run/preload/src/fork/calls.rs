@@ -3,6 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::io::ErrorKind::{ConnectionRefused, PermissionDenied};
 
+use super::deferred_signals;
 use super::libc_footprint::{_IO_list_lock, _IO_list_unlock};
 use crate::agent::joining::Welcome;
 use crate::job::state::{Access, Phase, Process};
@@ -42,12 +43,14 @@ fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
         set_errno(number);
         return -1;
     }
-    // SAFETY: the lock can be taken again by the thread that has it.
-    unsafe { _IO_list_lock() };
-    let child = fork();
-    // SAFETY: this thread has it. The C library resets it in the child only if the parent had several threads.
-    unsafe { if child == 0 { _IO_list_resetlock() } else { _IO_list_unlock() } };
-    child
+    deferred_signals::around(|| {
+        // SAFETY: the lock can be taken again by the thread that has it.
+        unsafe { _IO_list_lock() };
+        let child = fork();
+        // SAFETY: this thread has it. The C library resets it in the child only if the parent had several threads.
+        unsafe { if child == 0 { _IO_list_resetlock() } else { _IO_list_unlock() } };
+        child
+    })
 }
 
 #[unsafe(no_mangle)]

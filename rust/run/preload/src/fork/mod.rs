@@ -5,6 +5,7 @@
 //! C library touches before that is [made resident](libc_footprint), and the pager verifies that it has touched nothing else.
 
 mod calls;
+mod deferred_signals;
 mod libc_footprint;
 
 use std::cell::Cell;
@@ -61,6 +62,7 @@ unsafe extern "C" fn __register_atfork(before: Handler, parent: Handler, child: 
 }
 
 extern "C" fn prepare() {
+    deferred_signals::begin();
     let Some(access) = Access::exclusive() else { return };
     let announcement = access.process(|process| {
         let parent = process.active_membership().filter(|it| !it.reports_forks)?;
