@@ -1,7 +1,6 @@
 """The cluster as a whole: found, show and destroy it; its metrics, pages and health. Unknown fields are ignored."""
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import Final, Literal, cast
 
 import msgspec
@@ -63,7 +62,7 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
     it cannot move lent memory to its disk, and what to do; it is empty if it can.
 
     `protection` is that of its TCP connections: "tls", "checksums" or "none"; it is empty for nodes that do not report
-    them.
+    them. `has_reported` is false, and these fields are unknown, until this coordinator has a heartbeat of the node.
     """
 
     node_id: str | int
@@ -85,6 +84,7 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
     on_battery: bool = False
     spill_trouble: str = ""
     protection: str = ""
+    has_reported: bool = True
 
 
 class ClusterInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -193,12 +193,14 @@ def member_to_body(
     last_beat_ms_ago: int | None,
     peers: msgspec.Raw = _NO_PEERS,
     trouble: str = "",
-    counters: Mapping[str, int] = MappingProxyType({}),
+    counters: Mapping[str, int] | None = None,
 ) -> MemberBody:
     """Convert a node with its current status to JSON. Missing fields are taken from the other APIs.
 
-    `peers` is the JSON of a list of `PeerInfo`, which is sent unchanged. `counters` are the node's own.
+    `peers` is the JSON of a list of `PeerInfo`, which is sent unchanged. `counters` are those of the node's last
+    heartbeat, if there is one.
     """
+    has_reported, counters = counters is not None, counters or {}
     machine = node.machine or _UNDESCRIBED
     return MemberBody(
         node_id=spell_node_id(node.node_id),
@@ -220,6 +222,7 @@ def member_to_body(
         on_battery=bool(counters.get("on_battery")),
         spill_trouble=describe_obstacle(counters.get("spill_obstacle", 0)),
         protection=dict(enumerate(PROTECTIONS)).get(counters.get("protection", 0), ""),
+        has_reported=has_reported,
     )
 
 

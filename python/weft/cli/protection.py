@@ -21,13 +21,14 @@ class Protection(Struct, frozen=True, kw_only=True):
 def describe_protection(url: str, cluster: ClusterInfo, endpoints: Mapping[str, EndpointInfo]) -> Protection:
     """Call it after a request to the coordinator at `url`, whose answer has the cluster's setting."""
     active = [member for member in cluster.members if member.status == "active"]
+    unheard = [str(member.node_id) for member in active if member.lend_bytes and not member.has_reported]
     # Programs that are nodes lend nothing, and do not say.
     kinds = {
         str(member.node_id): "tls"
         if not member.protection and any(peer.tls for peer in member.peers)
         else member.protection
         for member in active
-        if member.protection or member.lend_bytes
+        if member.protection or (member.lend_bytes and member.has_reported)
     }
     gaps = [
         f"not encrypted: TCP to {name_some(names)}{remark}"
@@ -46,8 +47,9 @@ def describe_protection(url: str, cluster: ClusterInfo, endpoints: Mapping[str, 
             return Protection(summary="encryption: off, with checksums; `weft encryption on` turns it on", gaps=[])
         gaps.append("not encrypted: requests to the coordinator; `weft encryption on` protects them")
     if not gaps:
+        nodes = f"all nodes but {name_some(unheard)} (no heartbeat yet)" if unheard else "all nodes"
         return Protection(
-            summary="encryption: on (TLS 1.3), to all nodes and to the coordinator", gaps=[], is_complete=True
+            summary=f"encryption: on (TLS 1.3), to {nodes} and to the coordinator", gaps=[], is_complete=True
         )
     is_partial = is_encrypting() or "tls" in kinds.values()
     return Protection(summary=f"encryption: {'partly on' if is_partial else 'off'}", gaps=gaps)

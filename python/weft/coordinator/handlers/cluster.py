@@ -80,7 +80,7 @@ class ClusterHandlers:
             silence_ms, peers = self._beats.silence_ms(node.node_id), self._distances.of(node.node_id)
             status, trouble = self._beats.standing(node).status, troubles.get(node.node_id, "")
             heard = self._beats.heard.get(node.node_id)
-            counters = heard.counters if heard is not None else {}
+            counters = heard.counters if heard is not None else None
             members.append(member_to_body(node, status, silence_ms, peers, trouble, counters))
             if place % _AT_ONCE == 0:
                 await asyncio.sleep(0)
