@@ -249,11 +249,7 @@ fn place_holds_several_times_its_size() {
     }
     await_that(|| pager.resident_bytes().expect("count") <= LOCAL_BYTES_MIN);
     let (sent, fetched) = (place.bytes_sent.load(Ordering::Relaxed), pager.counters().bytes_fetched.get());
-    for first in (0..MANY).step_by(64) {
-        // When eviction lags, a fault reads only its own page, and that costs a whole slot.
-        pager.prefetch(first * PAGE as u64, 64 * PAGE as u64, soon()).expect("the place has them");
-        (first..first + 64).for_each(|page| assert!(read(&pager, page) == content(page + 1, QUARTER), "page {page}"));
-    }
+    (0..MANY).for_each(|page| assert!(read(&pager, page) == content(page + 1, QUARTER), "page {page}"));
     let (sent, fetched) =
         (place.bytes_sent.load(Ordering::Relaxed) - sent, pager.counters().bytes_fetched.get() - fetched);
     assert!(sent > 0 && 2 * sent < fetched, "{sent} bytes crossed the link for {fetched}");
