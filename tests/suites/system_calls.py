@@ -13,11 +13,8 @@ CPYTHON_FILES = ("test_os", "test_io", "test_socket", "test_signal", "test_threa
 REFUSED = "refused"
 TABLE = Path(__file__).parents[2] / "rust/run/gate/src"
 # The interpreters that tests start get neither the ballast nor the stress mode, with which some would take hours.
-# A thread that waits for the GIL makes a system call in each switch interval, which evicts the holder's working set. At
-# the default of 5 ms, the holder hardly progresses.
 _RUN_PAGED = """
-import os, sys
-sys.setswitchinterval(0.1)
+import os
 ballast, os.environ["WEFT_RUN_GATE"] = os.urandom(24 << 20), "on"
 from test.libregrtest.main import main
 main()
