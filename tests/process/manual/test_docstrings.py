@@ -8,7 +8,7 @@ import pytest
 
 import weft
 from tests.house.public_calls import CALLS
-from tests.process.conftest import DEADLINE_S
+from tests.process.manual.committee import start_committee
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Crew
@@ -21,14 +21,9 @@ def committee():
     """The URL and the secret of two coordinators that sign receipts, with one storage node."""
     secret = "a secret for tests"
     with Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew, pytest.MonkeyPatch.context() as patch:
-        ports = [crew.ports.first, crew.ports.first + 1]
-        for port, other in (ports, reversed(ports)):
-            arguments = ("--host", "127.0.0.1", "--port", str(port), "--data-dir", str(crew.folder / str(port)))
-            peers = {"WEFT_PEERS": f"http://127.0.0.1:{other}"}
-            child = crew.start(f"coordinator {port}", "-m", "weft.coordinator", *arguments, environment=peers)
-            child.line_with("listening on", DEADLINE_S)
+        url = start_committee(crew)
         patch.setenv("WEFT_SECRET", secret)
-        with weft.Client(url := f"http://127.0.0.1:{ports[0]}") as client:
+        with weft.Client(url) as client:
             client.register_storage_node(id="ada", zone="a", addr="ada:1", capacity_gb=1)
             wait_until(lambda: has_committee(client))
         patch.undo()

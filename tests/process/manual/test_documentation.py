@@ -21,6 +21,7 @@ import weft
 from tests.prerequisites import needs_kernel_faults
 from tests.process.conftest import MIB, Pool
 from tests.process.machines import DEADLINE_S, machines, shell
+from tests.process.manual.committee import start_committee
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.model.errors import CommitteeNotFound
@@ -173,13 +174,8 @@ def test_documented_pod_variables_match_manifest() -> None:
 def test_receipt_documentation_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secret = secrets.token_hex(32)
     with Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew:
-        ports = [crew.ports.first, crew.ports.first + 1]
-        for port, other in (ports, reversed(ports)):
-            arguments = ("--host", "127.0.0.1", "--port", str(port), "--data-dir", str(crew.folder / str(port)))
-            peers = {"WEFT_PEERS": f"http://127.0.0.1:{other}"}
-            child = crew.start(f"coordinator {port}", "-m", "weft.coordinator", *arguments, environment=peers)
-            child.line_with("listening on", DEADLINE_S)
-        monkeypatch.setenv("WEFT_COORDINATOR", f"http://127.0.0.1:{ports[0]}")
+        url = start_committee(crew)
+        monkeypatch.setenv("WEFT_COORDINATOR", url)
         monkeypatch.setenv("WEFT_SECRET", secret)
         with weft.Client() as client:
             client.register_storage_node(id="ada", zone="a", addr="ada:1", capacity_gb=1)
