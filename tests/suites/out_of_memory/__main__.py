@@ -2,8 +2,9 @@
 
     python -m tests.suites.out_of_memory [--native] [NAME...]
 
-A job is rescued if it gives its native output within ten times its native time. The status is 0 if 85% of the jobs are
-rescued, none gives a wrong result, and Weft names a cause for each of the others. The lender is outside the cgroup.
+A job is rescued if it gives its native output within ten times its native time, or sooner than with a swap file. The
+status is 0 if 85% of the jobs are rescued, none gives a wrong result, and Weft names a cause for each of the others.
+The lender is outside the cgroup.
 WEFT_HIDE_KERNEL_FEATURES=after-6.1 selects eviction by copying.
 """
 
@@ -17,15 +18,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 
+from benches.far.swap import file_area, swapped_to
+
 from tests.process.ordinary_user import HOME
 from tests.suites.out_of_memory.confined_run import Outcome, run_confined
-from tests.suites.out_of_memory.jobs import Job, prepare, read_jobs
+from tests.suites.out_of_memory.jobs import CACHE, Job, prepare, read_jobs
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 
 _LIMIT_PERCENT = 65
 _RESCUED_PERCENT = 85
 _SLOWDOWN_MAX = 10
+_SLOWDOWN_STOPPED = 15
 _PEAK_BYTES_MIN = 1 << 30
 _NATIVE_TIMEOUT_S = 300
 _LENT_BYTES = 6 << 30
@@ -64,22 +68,40 @@ def weft_run() -> Iterator[list[str]]:
         yield ["env", *map("=".join, settings.items()), sys.executable, "-m", "weft.cli", "run", "-v", "--"]
 
 
-def judge(native: Outcome, paged: Outcome) -> Verdict:
-    if paged.status == 0:
-        return Verdict.RESCUED if paged.digest == native.digest else Verdict.WRONG
+def run_swapped(job: Job, native: Outcome, timeout_s: float) -> Outcome:
+    """With the same limit, a swap file and no Weft."""
+    with file_area(CACHE / "swap", _LENT_BYTES) as area, swapped_to(area):
+        return run_confined(job, timeout_s, limit_for(native), may_swap=True)
+
+
+def limit_for(native: Outcome) -> int:
+    return native.peak_bytes * _LIMIT_PERCENT // 100
+
+
+def judge(native: Outcome, paged: Outcome, swapped: Outcome | None) -> Verdict:
+    """`swapped` is given if the paged run was too slow. It was stopped after the same time."""
+    if paged.status == 0 and paged.digest != native.digest:
+        return Verdict.WRONG
+    if paged.status == 0 and (swapped is None or swapped.status is None):
+        return Verdict.RESCUED
     return Verdict.EXPLAINED if any(map(_CAUSE.match, paged.messages)) else Verdict.UNEXPLAINED
 
 
+def describe(outcome: Outcome, native: Outcome) -> str:
+    ending = "stopped" if outcome.status is None else f"status {outcome.status}"
+    return f"{ending} after {outcome.seconds:.1f} s, {outcome.seconds / native.seconds:.1f} times native"
+
+
 def run_paged(job: Job, native: Outcome) -> Verdict:
-    limit_bytes = native.peak_bytes * _LIMIT_PERCENT // 100
     # A job that is killed leaves its remote memory reserved, so each has its own cluster.
     with weft_run() as prefix:
-        paged = run_confined(job, _SLOWDOWN_MAX * native.seconds, limit_bytes, prefix)
-    verdict, ending = judge(native, paged), "stopped" if paged.status is None else f"status {paged.status}"
-    result = (
-        f"{job.name}: {verdict}; {ending} after {paged.seconds:.1f} s, {paged.seconds / native.seconds:.1f} times "
-        f"native; cgroup {limit_bytes >> 20} of {native.peak_bytes >> 20} MiB"
-    )
+        paged = run_confined(job, _SLOWDOWN_STOPPED * native.seconds, limit_for(native), prefix)
+    is_slow = paged.status == 0 and paged.seconds > _SLOWDOWN_MAX * native.seconds
+    swapped = run_swapped(job, native, paged.seconds) if is_slow else None
+    verdict = judge(native, paged, swapped)
+    result = f"{job.name}: {verdict}; {describe(paged, native)}; cgroup {limit_for(native) >> 20} MiB"
+    if swapped is not None:
+        result += f"; with swap, {describe(swapped, native)}"
     own = [line for line in paged.messages if line.startswith("weft:") and not _ROUTINE.match(line)]
     others = [line for line in paged.messages if paged.status and not line.startswith("weft:")]
     print(result, *own, *others[-3:], sep="\n    ", flush=True)

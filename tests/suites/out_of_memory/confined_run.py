@@ -28,7 +28,9 @@ class Outcome(msgspec.Struct, frozen=True):
     messages: list[str]
 
 
-def run_confined(job: Job, timeout_s: float, limit_bytes: int | None = None, prefix: Sequence[str] = ()) -> Outcome:
+def run_confined(
+    job: Job, timeout_s: float, limit_bytes: int | None = None, prefix: Sequence[str] = (), *, may_swap: bool = False
+) -> Outcome:
     """Run the job, with the words of `prefix` before its command. Its files stay in its folder until the next run."""
     folder = job.folder / "out"
     shutil.rmtree(folder, ignore_errors=True)
@@ -40,7 +42,9 @@ def run_confined(job: Job, timeout_s: float, limit_bytes: int | None = None, pre
     user = [word for word in as_ordinary_user(may_serve_faults=False) if word != "--net"]
     with control_group() as group, (folder / "stdout").open("wb") as output, (folder / "stderr").open("wb") as errors:
         if limit_bytes is not None:
-            _limit(group, limit_bytes)
+            limit_file(group).write_text(str(limit_bytes))
+        if not may_swap:
+            _forbid_swap(group)
         process = subprocess.Popen(
             [*user, "env", f"--chdir={folder}", *prefix, *bash(job.run)],
             env=job.environment,
@@ -58,8 +62,7 @@ def run_confined(job: Job, timeout_s: float, limit_bytes: int | None = None, pre
     return Outcome(status, seconds, peak_bytes, digest, (folder / "stderr").read_text(errors="replace").splitlines())
 
 
-def _limit(group: Path, limit_bytes: int) -> None:
-    limit_file(group).write_text(str(limit_bytes))
+def _forbid_swap(group: Path) -> None:
     for name in ("memory.swappiness", "memory.swap.max"):
         if (group / name).exists():
             (group / name).write_text("0")
