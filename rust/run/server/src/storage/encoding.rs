@@ -7,8 +7,8 @@ use twox_hash::XxHash3_64;
 use weft_pager::{Compressor, decompress};
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
-/// After a page on which LZ4 does not pay, it is not tried on so many. The period is prime, so that it follows no column.
-const SKIPPED_PAGES: u32 = 30;
+/// Where LZ4 does not pay, it is tried on one page in so many. The period is prime, so that it follows no column.
+const SAMPLE_PAGES: u32 = 31;
 
 /// Checksums decide whether pages are equal, so they have a random seed: a program's input must not be able to choose collisions.
 #[derive(Clone, Copy)]
@@ -28,8 +28,12 @@ impl Hasher {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     None,
-    /// Those that can be bit-packed, and those that LZ4 shrinks to so many bytes, as far as samples find them.
-    Sampled(usize),
+    /// Those that can be bit-packed, and those that LZ4 shrinks to `bytes_max`. After `misses_max` pages in a row that it does not,
+    /// it is tried only on samples.
+    Sampled {
+        bytes_max: usize,
+        misses_max: u32,
+    },
     /// All that shrink.
     All,
 }
@@ -38,7 +42,8 @@ pub enum Admission {
 #[derive(Default)]
 pub struct BlockCompressor {
     compressor: Compressor,
-    skipped: u32,
+    /// Pages since the last one on which LZ4 paid.
+    misses: u32,
     bytes: Vec<u8>,
     pages: Vec<(usize, Range<usize>)>,
 }
@@ -49,17 +54,22 @@ impl BlockCompressor {
         self.bytes.clear();
         self.pages.clear();
         for (index, page) in pages {
-            self.skipped = self.skipped.saturating_sub(1);
+            let misses = self.misses;
+            self.misses = misses.wrapping_add(1);
             let compressed = match admission {
                 Admission::None => None,
                 Admission::All => self.compressor.compress(page),
-                Admission::Sampled(_) if self.skipped > 0 => self.compressor.pack(page),
-                Admission::Sampled(bytes_max) => match self.compressor.compress(page) {
-                    Some(bytes) if bytes.len() <= bytes_max => Some(bytes),
-                    _ => {
-                        self.skipped = SKIPPED_PAGES + 1;
-                        self.compressor.pack(page)
+                Admission::Sampled { misses_max, .. }
+                    if misses >= misses_max && !misses.is_multiple_of(SAMPLE_PAGES) =>
+                {
+                    self.compressor.pack(page)
+                }
+                Admission::Sampled { bytes_max, .. } => match self.compressor.compress(page) {
+                    Some(bytes) if bytes.len() <= bytes_max => {
+                        self.misses = 0;
+                        Some(bytes)
                     }
+                    _ => self.compressor.pack(page),
                 },
             };
             if let Some(bytes) = compressed {

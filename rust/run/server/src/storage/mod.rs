@@ -31,6 +31,8 @@ const TIER_PART: u64 = 16;
 /// It takes this part on a slow link, and for a while after thrashing, where each remote page costs a round trip.
 const LARGE_TIER_PART: u64 = 2;
 const THRASHING_MEMORY: Duration = Duration::from_secs(5);
+/// A round trip costs as much as trying LZ4 on so many pages, so a few that do not compress must not keep their neighbours remote.
+const THRASHING_MISSES_MAX: u32 = 16;
 
 pub struct Storage {
     pub regions: Regions,
@@ -78,19 +80,20 @@ impl Storage {
     }
 
     pub fn admission(&self) -> Admission {
-        match self.thrashed {
-            _ if !self.options.compresses => Admission::None,
-            _ if self.is_full() => Admission::All,
-            _ if self.is_scarce() || self.prefers_tier() => Admission::Sampled(PAGE),
-            Some(_) => Admission::Sampled(2 * SMALL_BYTES),
-            None => Admission::Sampled(SMALL_BYTES),
+        let misses_max = if self.is_thrashing() { THRASHING_MISSES_MAX } else { 1 };
+        match () {
+            () if !self.options.compresses => Admission::None,
+            () if self.is_full() => Admission::All,
+            () if self.is_scarce() || self.prefers_tier() => Admission::Sampled { bytes_max: PAGE, misses_max },
+            () if self.is_thrashing() => Admission::Sampled { bytes_max: 2 * SMALL_BYTES, misses_max },
+            () => Admission::Sampled { bytes_max: SMALL_BYTES, misses_max },
         }
     }
 
     /// Stores a compressed page: in the tier, unless it is worth less than its room there.
     pub fn keep(&mut self, bytes: &[u8], checksum: u64, slots: &mut Slots) -> SlotId {
         match self.admission() {
-            Admission::Sampled(bytes_max) if bytes.len() > bytes_max => self.write(bytes, checksum, slots),
+            Admission::Sampled { bytes_max, .. } if bytes.len() > bytes_max => self.write(bytes, checksum, slots),
             _ => slots.insert(checksum, |id| self.tier.push(id, bytes)),
         }
     }
