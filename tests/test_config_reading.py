@@ -73,6 +73,11 @@ def test_tilde_is_home_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path
         parse_path("~no-such-user/x", "--data-dir")
 
 
+def test_unusable_data_directory_names_the_remedy() -> None:
+    with pytest.raises(Misconfigured, match="Not a directory; set WEFT_DATA_DIR"):
+        read_coordinator_settings({"WEFT_SECRET": "s", "XDG_DATA_HOME": os.devnull})
+
+
 def test_secret_comes_from_mounted_file(tmp_path: Path) -> None:
     path = tmp_path / "mounted"
     path.write_bytes(b"\xef\xbb\xbfa secret\r\n")

@@ -62,7 +62,10 @@ def make_directory(directory: Path) -> Path:
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise Misconfigured(f"cannot create {directory}: {error.strerror}", variable="WEFT_DATA_DIR") from error
+        raise Misconfigured(
+            f"cannot create {directory}: {error.strerror}; set WEFT_DATA_DIR to a writable directory",
+            variable="WEFT_DATA_DIR",
+        ) from error
     return directory
 
 
