@@ -293,3 +293,23 @@ class FullCluster:
 
     def resume_node(self, node_id: str) -> None:
         FullCluster.is_drained = False
+
+
+@pytest.mark.parametrize("tail", ["postgres-weft.tail", "nats-weft.tail"])
+def test_coordinator_does_not_return_to_the_log_from_before_its_shared_journal(tmp_path, monkeypatch, tail):
+    def start():
+        with joining.remembered(tmp_path, joining.Flags(), None):
+            return joining.has_own_log(tmp_path)
+
+    monkeypatch.delenv("WEFT_JOURNAL", raising=False)
+    start()
+    for time_s, name in enumerate(["journal.sqlite", "journal.sqlite.tail", tail]):
+        (tmp_path / name).touch()
+        os.utime(tmp_path / name, (time_s, time_s))
+    with pytest.raises(CommandFailed, match="needs WEFT_JOURNAL,"):
+        start()
+    monkeypatch.setenv("WEFT_JOURNAL", "postgres://db/weft")
+    assert not start()
+    monkeypatch.delenv("WEFT_JOURNAL")
+    (tmp_path / "journal.sqlite.tail").touch()
+    assert start()

@@ -112,7 +112,8 @@ def main(arguments: list[str] | None = None) -> int:
         ):
             runner.run(_serve(settings, limits, listener, clock, log))
     except WeftError as error:
-        sys.stderr.write(f"weft coordinator: {error}\n")
+        # `weft up` shows the last line, and a database driver's message may have several.
+        sys.stderr.write(f"weft coordinator: {' '.join(str(error).splitlines())}\n")
         return 2 if isinstance(error, Misconfigured | JournalLocked) else 1
     return 0
 

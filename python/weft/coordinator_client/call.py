@@ -129,7 +129,9 @@ def refusal(response: Response) -> WeftError:
     if code == RouteNotFound.code or NO_SUCH_FIELD in sentence:
         sentence += _differing_version(response)
     if code == MissingToken.code:
-        sentence = advice_for_second_user(os.environ) or sentence
+        sentence = (
+            advice_for_second_user(os.environ) or f"{sentence}. Weft derives one from WEFT_SECRET, if that is set"
+        )
     return from_code(code, sentence, facts)
 
 

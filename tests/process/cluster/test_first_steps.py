@@ -131,3 +131,28 @@ def test_background_mount_returns_when_it_is_ready_or_has_failed(tmp_path: Path)
         assert listed.split() == ["objects", "regions"]
         failed = ada.try_run("weft", "mount", "--background", "missing")
         assert (failed.returncode, "missing" in failed.stderr) == (1, True)
+
+
+def test_coordinator_does_not_restart_without_its_secret(tmp_path):
+    with_secret = ("env", f"WEFT_SECRET={secrets.token_hex(32)}", "weft")
+    with machines(tmp_path, "ada") as (ada,):
+        assert "with the same variables" in ada.run(*with_secret, "up", "--lend", "64MiB")
+        ada.run(*with_secret, "region", "create", "kept", "2MiB")
+        assert "Set WEFT_SECRET" in ada.run("weft", "join")
+        assert "WEFT_SECRET" in ada.try_run("weft", "status").stderr
+        ada.run(*with_secret, "down", "--force")
+        refused = ada.try_run("weft", "up")
+        assert refused.returncode == 1
+        assert "needs WEFT_SECRET," in refused.stderr
+        ada.run(*with_secret, "up")
+        assert "kept" in ada.run(*with_secret, "region", "list")
+
+
+def test_removed_machine_learns_that_the_secret_was_rotated(tmp_path):
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        secret = secrets.token_hex(32)
+        ada.run("env", f"WEFT_SECRET={secret}", "weft", "up", "--lend", "64MiB")
+        bob.run("weft", "up", "--join", f"{secret}@{ada.address}", "--lend", "64MiB")
+        ada.run("env", f"WEFT_SECRET={secret}", "weft", "node", "remove", "bob")
+        ada.run("env", f"WEFT_SECRET={secret}", "weft", "secret", "rotate", "--to", "ada")
+        assert "has a different secret" in bob.run("weft", "up")

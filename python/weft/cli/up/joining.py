@@ -21,6 +21,7 @@ from weft.cli.up import earlier_cluster
 from weft.cli.up.discovery import NoClusterYet, find_cluster
 from weft.cli.up.lock import lock_pid
 from weft.cli.up.messages import answers
+from weft.cli.up.required_variables import check_required_variables
 from weft.client import connect as connect_to
 from weft.dataplane.encryption import requires_encryption
 from weft.dataplane.network_interfaces import link_local_addresses
@@ -140,7 +141,11 @@ def changes_settings(directory: Path, flags: Flags) -> bool:
 
 def has_own_log(directory: Path) -> bool:
     """Whether this machine's coordinator is the only one that writes its log."""
-    return (directory / _JOURNAL).exists() and not config.text_of(os.environ, "WEFT_PEERS")
+    return (directory / _JOURNAL).exists() and not _shares_journal() and not config.text_of(os.environ, "WEFT_PEERS")
+
+
+def _shares_journal() -> bool:
+    return "://" in config.text_of(os.environ, "WEFT_JOURNAL")
 
 
 def follow_coordinator(directory: Path, invited: config.Invitation) -> bool:
@@ -199,6 +204,8 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
     before = config.read_machine(directory)
     if invited is not None and is_here(directory, invited):
         invited = None
+    if invited is None and before is not None and before.coordinator is None and _has_used_secret(directory):
+        check_required_variables(os.environ, directory)
     aside = None
     if invited is not None:
         check_invitation(invited)
@@ -251,7 +258,7 @@ def _choose_encryption(
 
 def _begins_log(directory: Path) -> bool:
     """Whether the coordinator has no log yet. One in a database may be that of a running cluster."""
-    return not _has_used_secret(directory) and "://" not in config.text_of(os.environ, "WEFT_JOURNAL")
+    return not _has_used_secret(directory) and not _shares_journal()
 
 
 def _has_used_secret(directory: Path) -> bool:

@@ -12,7 +12,7 @@ from weft import config
 from weft.cli.up.lock import running_node
 from weft.client import connect as connect_to
 from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address
-from weft.model.errors import Misconfigured, NodeBanned, NotFound, WeftError
+from weft.model.errors import Misconfigured, NodeBanned, NotFound, Unauthorized, WeftError
 from weft.model.url_redaction import redact
 
 _LOOK_S = 1.0
@@ -26,7 +26,9 @@ _OTHER_NETWORKS = "This machine also has {}. To use such a network, run `weft do
 def describe(directory: Path, settings: config.MachineSettings) -> None:
     """Print what is there now, and what to do next."""
     _print_state(directory, settings)
-    click.echo("After a reboot, run `weft up` again, or use `weft service install` to start at boot.")
+    needs_variables = config.is_secret_given(os.environ) or config.text_of(os.environ, "WEFT_JOURNAL")
+    again = "again with the same variables" if needs_variables else "again"
+    click.echo(f"After a reboot, run `weft up` {again}, or use `weft service install` to start at boot.")
     if (other := _other_coordinator(settings)) is not None:
         click.echo(
             f"But commands and programs in this shell look for a coordinator at {other}: unset WEFT_COORDINATOR, "
@@ -52,7 +54,10 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
     name = running_node(directory, settings)
     if settings.coordinator is not None:
         click.echo(f"weft is up: node {name} of the cluster at {settings.coordinator}")
-        if not answers(settings.coordinator, _LOOK_S):
+        if isinstance(failure := _probe(settings.coordinator, _LOOK_S), Unauthorized):
+            click.echo(f"But {failure.message}.")
+            return
+        if failure is not None:
             click.echo("That coordinator is not responding. The node joins as soon as it does.")
             return
         _warn_if_unreachable(settings.coordinator, name)
@@ -95,12 +100,16 @@ def _warn_if_unreachable(url: str, name: str) -> None:
 
 def answers(url: str, patience_s: float, secret: str | None = None) -> bool:
     """Whether a coordinator answers there now."""
+    return _probe(url, patience_s, secret) is None
+
+
+def _probe(url: str, patience_s: float, secret: str | None = None) -> WeftError | None:
     with connect_to(url, secret=secret, patience_s=patience_s) as cluster:
         try:
             cluster.health()
-        except WeftError:
-            return False
-    return True
+        except WeftError as error:
+            return error
+    return None
 
 
 def invitation_lines(directory: Path, settings: config.MachineSettings) -> list[str]:
@@ -114,7 +123,11 @@ def invitation_lines(directory: Path, settings: config.MachineSettings) -> list[
             url = f"http://{config.join_address(host, settings.port)}"
             others = [one for one in own_addresses(settings.host) if one != host and (":" in one) is (":" in host)]
     secret = config.find_secret(os.environ, directory)
-    if url is None or secret is None:
+    if secret is None:
+        return [
+            "The join command contains the cluster's secret. Set WEFT_SECRET as for `weft up`, and run `weft join`."
+        ]
+    if url is None:
         return ["This machine has no network address, so no other machine can join it yet."]
     return [
         "On each other machine:",
