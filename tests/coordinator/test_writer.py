@@ -190,6 +190,21 @@ async def test_writer_stops_on_newer_term() -> None:
         assert (await client.ok("GET", "/health"))["status"] == "unavailable"
 
 
+async def test_writer_stops_on_newer_term_although_the_next_read_fails(monkeypatch) -> None:
+    async def read_once(after, count_max):
+        journal.is_unreadable = True
+        return await MemoryJournal.read(journal.inner, after, count_max)
+
+    journal = FaultyJournal(MemoryJournal())
+    async with running_coordinator(journal) as client:
+        await client.ok("POST", "/cluster", {"name": "c"})
+        await journal.inner.append(foreign_batch(client, TermOpened(term=Term(2), writer="other"), term=2), Position(2))
+        monkeypatch.setattr(journal.inner, "read", read_once)
+        assert (await client("POST", "/nodes", node_body(0))).status_code == 503
+        assert not client.coordinator.writer.is_leader
+        assert await journal.inner.tail() == 3
+
+
 def foreign_batch(client: ApiClient, event: Any, term: int = 1) -> SealedBatch:
     """A batch by another publisher at the next position."""
     state = client.coordinator.writer.state

@@ -218,6 +218,13 @@ def invariant_generations_never_decrease(judge: Judge) -> None:
         judge.grows("the term", "the log", state.ledger.term)
 
 
+def invariant_each_term_has_one_writer(judge: Judge) -> None:
+    """A superseded writer may not have noticed yet, but it never shares its successor's term."""
+    terms = [host.coordinator.writer.term for host in judge.cluster.hosts if host.coordinator is not None]
+    if shared := [term for term in terms if term and terms.count(term) > 1]:
+        raise BrokenError(f"term {shared[0]} has two writers")
+
+
 def invariant_floor_admits_open_attachments(judge: Judge) -> None:
     """The floor never excludes an open attachment."""
     state = judge.state

@@ -451,17 +451,24 @@ class Writer:
                 self._merge(follow(self.state, sealed), sealed)
                 self._repeats.remember_batch(sealed.batch)
                 found = found or (sought is not None and sealed.digest == sought.digest)
-        ledger = self.state.ledger
-        if self._term and ledger is not None and ledger.term != self._term:
-            self._term = Term(0)
-            if self._shipping is not None:
-                self._shipping.pause()
-            self._log.warning(
-                "another coordinator has started a newer term; this one is no longer the writer",
-                term=ledger.term,
-                writer=ledger.writer,
-            )
+            # Before the next read, which may fail: a writer that remained would append in its successor's term.
+            if self._step_down_if_superseded():
+                break  # The election reads the rest.
         return found
+
+    def _step_down_if_superseded(self) -> bool:
+        ledger = self.state.ledger
+        if not self.is_leader or ledger is None or ledger.term == self._term:
+            return False
+        self._term = Term(0)
+        if self._shipping is not None:
+            self._shipping.pause()
+        self._log.warning(
+            "another coordinator has started a newer term; this one is no longer the writer",
+            term=ledger.term,
+            writer=ledger.writer,
+        )
+        return True
 
     async def _check_term(self) -> bool:
         """Read the log for a newer term of another coordinator. Returns False if the journal could not be read."""
