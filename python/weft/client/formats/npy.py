@@ -24,7 +24,7 @@ from weft.client.formats.blocks import (
     prefetched,
     read_blocks,
 )
-from weft.client.formats.element_types import descr_of, import_types_in
+from weft.client.formats.element_types import descr_of, import_types_in, parse_with_retries
 from weft.client.formats.location import WriteOnlyFile, check_size, read_bytes, read_exactly
 from weft.client.objects.file_target import Write
 from weft.model.array import ArrayDescription
@@ -67,8 +67,10 @@ def read_header(file: BinaryIO) -> tuple[Shape, bool, np.dtype[Any]]:
     import_types_in(text)
     # NumPy has no public reader for version 3, which differs from 2 only in its encoding.
     escaped = text.encode("ascii", "backslashreplace")
-    header = io.BytesIO(len(escaped).to_bytes(4, "little") + escaped)
-    shape, is_fortran, dtype = read_array_header_2_0(header, max_header_size=len(escaped))
+    header = len(escaped).to_bytes(4, "little") + escaped
+    shape, is_fortran, dtype = parse_with_retries(
+        lambda: read_array_header_2_0(io.BytesIO(header), max_header_size=len(escaped))
+    )
     if dtype.hasobject:
         raise ValueError("it holds Python objects, which are pickled; convert them to a fixed-size dtype such as 'U32'")
     if any(length < 0 for length in shape):
