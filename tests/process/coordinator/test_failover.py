@@ -127,7 +127,7 @@ def test_recipe_survives_the_loss_of_its_writer(tmp_path):
         dee.run("sh", "-ec", join.replace("SECRET@ada", f"{secret}@{three[0].address}"))
         dee.run("python", "-c", "import weft; weft.connect().array('x', data=[1, 2], replicas=2)")
         three[0].run("ip", "link", "set", "eth0", "down")
-        assert "encrypted" in dee.run("weft", "status")
+        assert "encryption: on" in dee.run("weft", "status")
         dee.run("python", "-c", "import weft; assert weft.connect(timeout=40).array('x').sum() == 3")
 
 
