@@ -84,19 +84,10 @@ def test_program_is_paged_under_a_limit_on_its_address_space(pool):
     assert any("pages were evicted" in line for line in finish(job))
 
 
-@pytest.fixture
-def other_cgroup(in_200_mib):
-    group = new_group(f"weft-test-other-{os.getpid()}")
-    group.make(1 << 30)
-    yield group.folder
-    group.end()
-
-
-def test_oom_kill_names_the_memory_that_was_not_paged(pool, in_200_mib, other_cgroup):
+def test_oom_kill_names_the_memory_that_was_not_paged(pool, in_200_mib):
     # It is slow enough to be sampled: it waits until the threads of `weft run` have read /proc a few more times.
-    # Then it moves `weft run` out of its cgroup: while a victim is slow to exit, Linux 7.3 kills the next process too.
     code = """if True:
-        import mmap, os, sys, time
+        import mmap, os, time
         reads = lambda: int(open(f"/proc/{os.getppid()}/io").read().split()[5])
         code = mmap.mmap(-1, 400 << 20, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC)
         for step in range(400):
@@ -104,11 +95,8 @@ def test_oom_kill_names_the_memory_that_was_not_paged(pool, in_200_mib, other_cg
             before = reads()
             while step == 100 and reads() < before + 200:
                 time.sleep(0.05)
-            if step == 100:
-                open(f"{sys.argv[1]}/cgroup.procs", "wb", 0).write(b"%d" % os.getppid())
     """
-    job = start(pool, "--local 64MiB", sys.executable, "-c", code, str(other_cgroup), first=in_200_mib)
-    message = finish(job, 137)[-1]
+    message = finish(start(pool, "--local 64MiB", sys.executable, "-c", code, first=in_200_mib), 137)[-1]
     expected = r"python\S* was (probably )?OOM-killed.* had [\d.]+ MiB that could not be paged: .*executable.*--swap"
     assert re.search(expected, message), message
 
