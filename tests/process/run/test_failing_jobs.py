@@ -84,21 +84,39 @@ def test_program_is_paged_under_a_limit_on_its_address_space(pool):
     assert any("pages were evicted" in line for line in finish(job))
 
 
+# It is slow enough to be sampled: it waits until the threads of `weft run` have read /proc a few more times.
+FILL_UNPAGED = """
+import mmap, os, time
+reads = lambda: int(open(f"/proc/{os.getppid()}/io").read().split()[5])
+code = mmap.mmap(-1, 400 << 20, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC)
+for step in range(400):
+    code.write(bytes(1 << 20))
+    before = reads()
+    while step == 100 and reads() < before + 200:
+        time.sleep(0.05)
+"""
+UNPAGED = r"OOM-killed.* python\S* had [\d.]+ MiB that could not be paged: .*executable.*--swap"
+
+
 def test_oom_kill_names_the_memory_that_was_not_paged(pool, in_200_mib):
-    # It is slow enough to be sampled: it waits until the threads of `weft run` have read /proc a few more times.
-    code = """if True:
-        import mmap, os, time
-        reads = lambda: int(open(f"/proc/{os.getppid()}/io").read().split()[5])
-        code = mmap.mmap(-1, 400 << 20, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC)
-        for step in range(400):
-            code.write(bytes(1 << 20))
-            before = reads()
-            while step == 100 and reads() < before + 200:
-                time.sleep(0.05)
-    """
-    message = finish(start(pool, "--local 64MiB", sys.executable, "-c", code, first=in_200_mib), 137)[-1]
-    expected = r"python\S* was (probably )?OOM-killed.* had [\d.]+ MiB that could not be paged: .*executable.*--swap"
-    assert re.search(expected, message), message
+    job = start(pool, "--local 64MiB", sys.executable, "-c", FILL_UNPAGED, first=in_200_mib)
+    # If the program is slow to exit, Linux 7.3 kills `weft run` too. A shell reports 137 for both.
+    victim = {137: r"python\S* was ", -signal.SIGKILL: "the job was probably "}[job.wait(4 * WHOLE_S)]
+    assert re.search(victim + UNPAGED, lines_of_program(job)[-1]), job.lines
+
+
+def test_oom_kill_of_weft_run_itself_is_explained(pool, in_200_mib):
+    code = "import os; open(f'/proc/{os.getppid()}/oom_score_adj', 'wb', 0).write(b'1000')" + FILL_UNPAGED
+    job = start(pool, "--local 64MiB", sys.executable, "-c", code, first=in_200_mib)
+    *_, notice, explanation = finish(job, -signal.SIGKILL)
+    assert "`weft run` was killed" in notice
+    assert re.search("the job was probably " + UNPAGED, explanation), explanation
+
+
+def test_other_kill_of_weft_run_is_not_called_an_oom_kill(pool, in_200_mib):
+    code = FILL_UNPAGED.replace("range(400)", "range(101)") + "os.kill(os.getppid(), 9); time.sleep(60)"
+    job = start(pool, "--local 64MiB", sys.executable, "-c", code, first=in_200_mib)
+    assert "`weft run` was killed" in finish(job, -signal.SIGKILL)[-1]
 
 
 def test_other_kill_is_not_called_an_oom_kill(pool, in_200_mib):

@@ -13,6 +13,7 @@ import click
 
 from weft.cli.run.process_memory import ProcessUse, measure_process
 from weft.cli.run.program import descendants
+from weft.cli.run.supervision.watchdog import Watchdog
 from weft.cli.run.unserved_causes import SMALL_PROCESSES, find_cause
 from weft.dataplane import measure_memory
 from weft.model.constants import MIB
@@ -47,8 +48,11 @@ class OomWatch:
         self._samples: dict[int, _Sample] = {}
         self._lock = threading.Lock()
 
-    def watch(self, has_ended: threading.Event) -> None:
-        """Sample until the job `has_ended`. A kill is reported at once, because the others may wait for the victim."""
+    def watch(self, watchdog: Watchdog, has_ended: threading.Event) -> None:
+        """Sample until the job `has_ended`. A kill is reported at once, because the others may wait for the victim.
+
+        The `watchdog` reports it if this process is killed too.
+        """
         due_s = 0.0
         while not has_ended.wait(_PAUSE_S):
             samples = self._samples
@@ -60,7 +64,10 @@ class OomWatch:
             # The victim needs time to exit, and the job may end with it.
             if self._count_kills() > self._kills and not has_ended.wait(_EXIT_S):
                 self.conclude(None)
-            self._samples = samples if self._count_kills() == self._kills else self._samples
+            if (kills := self._count_kills()) == self._kills and samples is not self._samples:
+                self._samples = samples
+                explanation = self._explain("the job was probably OOM-killed", samples)
+                watchdog.explain_oom_kill(self._counter, kills, explanation)
 
     def conclude(self, status: int | None) -> None:
         """Print the explanation if a process was OOM-killed. `status` is the job's, if it has ended."""
@@ -73,9 +80,11 @@ class OomWatch:
             # The counter includes other jobs in this cgroup. The kernel kills the largest process.
             if status == _KILLED or _size_of(victim) > _ORDINARY_BYTES:
                 killed = "was OOM-killed" if status == _KILLED else "was probably OOM-killed"
-                limit, found = format_size(measure_memory().total_bytes), self._describe(list(samples.values()))
-                message = f"{victim.name} {killed}; this machine or cgroup has {limit}. {found}. {_REMEDY}"
-                click.echo(f"weft: {message}", err=True)
+                click.echo(self._explain(f"{victim.name} {killed}", samples), err=True)
+
+    def _explain(self, event: str, samples: Mapping[int, _Sample]) -> str:
+        limit, found = format_size(measure_memory().total_bytes), self._describe(list(samples.values()))
+        return f"weft: {event}; this machine or cgroup has {limit}. {found}. {_REMEDY}"
 
     def _sample(self, process: int, use: ProcessUse, served: Mapping[int, int]) -> _Sample:
         before = self._samples.get(process)

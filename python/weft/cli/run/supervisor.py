@@ -77,11 +77,11 @@ class Supervisor:
         serve = partial(self._pager.serve, self._outage.timeout_s)
         vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "places": self._places.serve}
         self._threads = [_start_thread(name, partial(self._run_or_kill, work)) for name, work in vital.items()]
-        watches = {
+        watches: dict[str, Callable[[threading.Event], None]] = {
             "processes": self._budget.watch_processes,
             "pressure": self._budget.watch_pressure,
             "unpaged": self._warn_of_unpaged,
-            "OOM": self._oom_watch.watch,
+            "OOM": partial(self._oom_watch.watch, self._watchdog),
             "runtimes": self._heap_limits.watch,
             **({"peak": self._peak.sample} if self._is_verbose else {}),
         }

@@ -2,21 +2,29 @@
 
 The kernel kills each process that has an agent. The shell kills the others, and until then keeps their userfaultfds
 open, so that they read no zeros (`rust/run/server/src/watchdog.rs`).
+
+`weft run` can be the victim of an OOM kill itself, so it keeps an explanation ready in a file that the shell inherits.
 """
 
 import os
 import signal
 import socket
+import threading
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from weft.cli.run.unservable_programs import SHELL
+from weft.runtime.memfd import create_memfd
 
 # Each paged process maps a file with the job's random name.
 _SCRIPT: Final = """
 read -r line && exit
 trap '' PIPE TTOU
 echo "$NOTICE" >&2
+{ read -r counter && read -r kills && read -r explanation; } <&3 && while read -r name count; do
+    [ "$name" = oom_kill ] && [ "$count" -gt "$kills" ] && printf '%s\\n' "$explanation" >&2
+done <"$counter"
 for round in 1 2 3 4 5; do
     for maps in $(grep -lsF "/memfd:$JOB " /proc/[0-9]*/maps); do
         process=${maps#/proc/}
@@ -36,20 +44,32 @@ class Watchdog:
         self.queue.bind("")
         self.queue.connect(self.queue.getsockname())
         self._shell: int | None = None
+        self._explanation: int | None = None
+        self._lock = threading.Lock()
         read_end, self._write_end = os.pipe()
         with suppress(OSError):
+            self._explanation = create_memfd("weft-oom-explanation")
+            inherited = {0: read_end, 1: self.queue.fileno(), 3: self._explanation}
             # Its own process group escapes signals to the job's. SIGTERM must work, because it is cleaned up like a
             # process that the job has left in the background.
             self._shell = os.posix_spawn(
                 SHELL,
                 [SHELL.name, "-c", _SCRIPT],
                 {"NOTICE": _NOTICE, "JOB": job},
-                file_actions=[(os.POSIX_SPAWN_DUP2, read_end, 0), (os.POSIX_SPAWN_DUP2, self.queue.fileno(), 1)],
+                file_actions=[(os.POSIX_SPAWN_DUP2, descriptor, number) for number, descriptor in inherited.items()],
                 setpgroup=0,
                 setsigmask=(),
                 setsigdef=(signal.SIGTERM,),
             )
         os.close(read_end)
+
+    def explain_oom_kill(self, counter: Path, kills: int, explanation: str) -> None:
+        """Have the shell also print this, if `oom_kill` in the file `counter` exceeds `kills` by then."""
+        lines = (str(counter), str(kills), explanation.replace("\n", " "))
+        with self._lock, suppress(OSError):
+            if self._explanation is not None:
+                # The shell ignores what remains of a longer, earlier text.
+                os.pwrite(self._explanation, os.fsencode("".join(f"{line}\n" for line in lines)), 0)
 
     def cancel(self) -> None:
         """Have the shell exit silently, unless it is gone already."""
@@ -59,3 +79,7 @@ class Watchdog:
                 os.waitpid(self._shell, 0)
         os.close(self._write_end)
         self.queue.close()
+        with self._lock:
+            if self._explanation is not None:
+                os.close(self._explanation)
+            self._explanation = None
