@@ -129,6 +129,10 @@ def test_recipe_survives_the_loss_of_its_writer(tmp_path):
         three[0].run("ip", "link", "set", "eth0", "down")
         assert "encryption: on" in dee.run("weft", "status")
         dee.run("python", "-c", "import weft; assert weft.connect(timeout=40).array('x').sum() == 3")
+        for named, is_ignored in [(journal, False), (f"{journal}2", True)]:
+            again = three[1].try_run("env", f"WEFT_SECRET={secret}", f"WEFT_JOURNAL={named}", "weft", "up")
+            assert (again.returncode, "WEFT_JOURNAL is not in use" in again.stderr) == (0, is_ignored), again.stderr
+        assert "the cluster continues" in three[1].run("env", f"WEFT_SECRET={secret}", "weft", "down", "--force")
 
 
 @pytest.mark.timeout(600)

@@ -42,6 +42,7 @@ from weft.cli.up.lock import RunningLock, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.cli.up.own_scope import in_own_scope
 from weft.cli.up.rejoining import readmit
+from weft.cli.up.required_variables import last_used_shared_journal, warn_of_unapplied_journal
 from weft.cli.up.restarting import request_restart, serve_restarts
 from weft.cli.up.start_turn import await_turn
 from weft.cli.up.supervisor import Part, Supervisor
@@ -182,6 +183,7 @@ def _change_running(
     """Apply the flags to the `weft up` that runs as this process. Raises CommandFailed."""
     if not flags.has_only_invitation and (foreground or changes_settings(directory, structs.replace(flags, lend=None))):
         raise CommandFailed("weft is already up on this machine; run `weft down`, then `weft up` with new flags")
+    warn_of_unapplied_journal(os.environ, pid)
     if restart or (flags.lend is not None and changes_settings(directory, flags)):
         request_restart(pid, flags.lend, everything=restart)
         # Without the command to join, which has the secret: a service manager logs this.
@@ -233,9 +235,15 @@ def down(forget: bool, force: bool) -> None:
         elif forget:
             click.echo("weft is down")
         elif settings is not None and settings.coordinator is None:
-            click.echo(
-                "weft is down, including the cluster's coordinator; other machines wait until `weft up` runs here again"
-            )
+            if last_used_shared_journal(directory):
+                click.echo(
+                    "weft is down, including this machine's coordinator; the cluster continues if another one runs"
+                )
+            else:
+                click.echo(
+                    "weft is down, including the cluster's coordinator; other machines wait until `weft up` runs here "
+                    "again"
+                )
         else:
             click.echo("weft is down; `weft up` rejoins the cluster")
         if forget and (aside := earlier_cluster.set_aside(directory)) is not None:
