@@ -16,4 +16,4 @@ mod messages;
 
 pub use connection::Connection;
 pub use mailbox::{BLOCK_BYTES, ControlArea, Mailbox, ROUND_BLOCKS};
-pub use messages::{Method, Order, Outcome, Report, Request, Token};
+pub use messages::{DECLINED, Method, Order, Outcome, Report, Request, Token};

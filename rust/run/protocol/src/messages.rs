@@ -78,6 +78,9 @@ pub enum Order {
     Exit,
 }
 
+/// The response to a request that needs the agent, if that is busy. The request may be repeated.
+pub const DECLINED: u64 = u64::MAX;
+
 /// From a thread of the program to the pager, which responds with a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Request {
@@ -93,7 +96,7 @@ pub enum Request {
     CountEvicted,
     /// Fetch all pages, and stop paging the process.
     Release,
-    /// Send [`Order::Exit`].
+    /// Send [`Order::Exit`]. This and the next one may be [`DECLINED`].
     DismissAgent,
     /// For the gate's stress mode: evict all that can be.
     EvictAll,

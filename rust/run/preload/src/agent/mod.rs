@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use joining::Origin;
-use weft_run_protocol::{Order, Report, Request};
+use weft_run_protocol::{DECLINED, Order, Report, Request};
 use weft_sys::lost_memory::EmptyFile;
 use weft_sys::memory::PAGE_BYTES;
 
@@ -74,7 +74,9 @@ pub fn dismiss() -> bool {
     let Some(agent) = access.and_then(|access| access.process(|process| process.agent.take())) else { return false };
     let _signals = threads::BlockedSignals::new();
     threads::as_ours(|| {
-        job().call(Request::DismissAgent);
+        while job().call(Request::DismissAgent) == DECLINED {
+            std::thread::sleep(LOCK_PATIENCE);
+        }
         agent.join();
     });
     true

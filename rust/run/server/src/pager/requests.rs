@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Block, Event, Phase, SpaceId};
-use weft_run_protocol::{Method, Order, Request};
+use weft_run_protocol::{DECLINED, Method, Order, Request};
 use weft_sys::clock;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
@@ -82,7 +82,20 @@ impl Pager {
         self.process(id).mappings = Some(mappings).filter(|_| !is_last);
     }
 
+    /// A request occupies the mailbox, which a silent agent may need, or a thread that it waits for. So none outwaits it.
+    fn decline_blocked_tasks(&mut self) {
+        let needs_agent = |it: &Process| {
+            matches!((&it.task, &it.step), (Some(Task::EvictAll(_) | Task::DismissAgent), Step::Locking))
+        };
+        for id in self.ids(needs_agent) {
+            if self.job.space(id).is_unresponsive {
+                self.process(id).respond(DECLINED);
+            }
+        }
+    }
+
     pub(super) fn advance_tasks(&mut self) {
+        self.decline_blocked_tasks();
         // A thread that waits for a release may hold what the agent waits for.
         let is_due = |it: &Process| {
             matches!(
