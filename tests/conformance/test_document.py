@@ -41,6 +41,9 @@ EXAMPLES, EXAMPLES_LONG = 3, 20
 DEADLINE_S = 20.0
 CONTENT = "1" * 64
 DOCUMENT = schemathesis.openapi.from_dict(json.loads(json.dumps(describe(ROUTES, "0.0.0"))))
+# An invalid request can also be too large. Schemathesis does not count 413 as a rejection.
+REJECTION = DOCUMENT.config.checks.negative_data_rejection
+REJECTION.expected_statuses = [*REJECTION.expected_statuses, "413"]
 
 
 def reject_undocumented_server_errors(context: Any, response: Any, case: Any) -> None:
