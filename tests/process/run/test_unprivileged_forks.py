@@ -89,14 +89,18 @@ def test_excess_of_read_only_pages_names_its_cause(may_serve_faults, reader):
     assert "not writable (`mprotect`)" in messages
 
 
-@pytest.mark.parametrize("seeds", [4, pytest.param(100, marks=pytest.mark.long)])
-def test_random_forks(may_serve_faults, seeds):
+# In batches, so that each ends long before its deadline on a busy machine.
+BATCHES = [pytest.param(first, first + 19, marks=pytest.mark.long) for first in range(1, 101, 20)]
+
+
+@pytest.mark.parametrize(("first", "last"), [(1, 4), *BATCHES])
+def test_random_forks(may_serve_faults, first, last):
     """Each seed maps at least 42 MiB, so less than half of it is local."""
-    loop = f'cc -O2 -pthread "$0" -o forks && for seed in $(seq {seeds}); do ./forks $seed 3 | cat; done'
+    loop = f'cc -O2 -pthread "$0" -o forks && for seed in $(seq {first} {last}); do ./forks $seed 3 | cat; done'
     native, paged, messages = run_both(
         "sh", "-c", loop, str(PROGRAMS / "random_forks.c"), may_serve_faults=may_serve_faults, LOCAL_MIB="20"
     )
-    assert {line.split()[0].partition(".")[0] for line in native.splitlines()} == set(map(str, range(1, seeds + 1)))
+    assert {int(line.split()[0].partition(".")[0]) for line in native.splitlines()} == set(range(first, last + 1))
     assert differences(lines_by_process(native), lines_by_process(paged)) == []
     assert "stays local" not in messages
 
