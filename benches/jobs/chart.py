@@ -13,15 +13,15 @@ from pathlib import Path
 _JOBS = {"lightgbm": "LightGBM", "sklearn": "scikit-learn", "duckdb": "DuckDB", "pandas": "pandas", "polars": "Polars"}
 _MEAN = "geometric mean"
 _WEFT, _SWAP = "#1f6feb", "#9aa5b1"
-# Weft's modes are those of its default configuration. A label is also the heading of a column in docs/figures.md.
+# Weft's modes are what most users get. A label is also the heading of a column in docs/figures.md.
 _MODES = {
-    "loopback-tls": ("Weft, loopback", _WEFT),
+    "loopback-user": ("Weft, loopback", _WEFT),
     "swap-file": ("swap, fast local disk", _SWAP),
     "zswap": ("zswap", _SWAP),
-    "link-tls": ("Weft, 0.5 ms RTT", _WEFT),
+    "link-user": ("Weft, 0.5 ms RTT", _WEFT),
     "cloud-disk": ("swap, cloud disk", _SWAP),
 }
-_MODES_OF_EACH_JOB = ("link-tls", "cloud-disk")
+_MODES_OF_EACH_JOB = ("link-user", "cloud-disk")
 _PERCENT = 50
 _FONT = 'font-family="system-ui, sans-serif" font-size="12" fill="#16202a"'
 # The layout, in pixels.
