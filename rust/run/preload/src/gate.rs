@@ -23,8 +23,7 @@ use crate::{gate_stress, set_errno};
 /// The buffers of one process's calls may pin this part of the job's limit.
 const PINNABLE_PART: u64 = 32;
 /// With these, the C library starts threads past `pthread_create`.
-const THREAD_STARTERS: [&[u8]; 7] =
-    [b"clone", b"thrd_create", b"timer_create", b"mq_notify", b"getaddrinfo_a", b"aio_", b"lio_listio"];
+const THREAD_STARTERS: [&[u8]; 6] = [b"clone", b"timer_create", b"mq_notify", b"getaddrinfo_a", b"aio_", b"lio_listio"];
 const REMEDY: &str = "ask an administrator for `sysctl vm.unprivileged_userfaultfd=1`";
 /// A program may repeat a refused call for each of its files.
 const REPORTED_REFUSALS_MAX: u64 = 5;

@@ -1,28 +1,80 @@
-//! A function that this library wraps, looked up once.
+//! The functions that a program without this library would call.
+//!
+//! All are looked up before the program's own code. `dlsym` takes the loader's lock, which another thread may hold while it waits
+//! for the caller. It is also unsafe in a signal handler, and clears the error that `dlerror` would return.
 
-use std::ffi::{CStr, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
-/// The function of type `F` that a program without this library would call. It has no lock, which a fork could leave held.
+use libc::{locale_t, off_t, pid_t, pthread_attr_t, pthread_t, size_t, ssize_t, termios, winsize};
+
+/// The body of a thread in C.
+pub type Body = extern "C-unwind" fn(*mut c_void) -> *mut c_void;
+pub type ForkHandler = Option<unsafe extern "C" fn()>;
+/// `pread` and `pwrite`. Both are cancellation points, so they may unwind.
+pub type AtOffset = unsafe extern "C-unwind" fn(c_int, *mut c_void, size_t, off_t) -> ssize_t;
+
+/// A function of type `F`. It has no lock, which a fork could leave held.
+#[repr(transparent)]
 pub struct NextFunction<F> {
-    name: &'static CStr,
     address: AtomicPtr<c_void>,
     signature: PhantomData<F>,
 }
 
+macro_rules! functions {
+    ($($static:ident $name:literal: $signature:ty;)*) => {
+        $(pub static $static: NextFunction<$signature> = NextFunction::new();)*
+        static ALL: &[(&CStr, &AtomicPtr<c_void>)] = &[$(($name, &$static.address)),*];
+    };
+}
+
+functions! {
+    BRK c"brk": unsafe extern "C" fn(*mut c_void) -> c_int;
+    DAEMON c"daemon": extern "C" fn(c_int, c_int) -> c_int;
+    DLOPEN c"dlopen": unsafe extern "C" fn(*const c_char, c_int) -> *mut c_void;
+    FORK c"fork": extern "C" fn() -> pid_t;
+    FORKPTY c"forkpty": unsafe extern "C" fn(*mut c_int, *mut c_char, *const termios, *const winsize) -> pid_t;
+    MALLOC_USABLE_SIZE c"malloc_usable_size": unsafe extern "C" fn(*mut c_void) -> size_t;
+    NEWLOCALE c"newlocale": unsafe extern "C" fn(c_int, *const c_char, locale_t) -> locale_t;
+    PREAD c"pread64": AtOffset;
+    PTHREAD_CREATE c"pthread_create": unsafe extern "C" fn(*mut pthread_t, *const pthread_attr_t, Body, *mut c_void) -> c_int;
+    PWRITE c"pwrite64": AtOffset;
+    REGISTER_ATFORK c"__register_atfork": unsafe extern "C" fn(ForkHandler, ForkHandler, ForkHandler, *mut c_void) -> c_int;
+    SETLOCALE c"setlocale": unsafe extern "C" fn(c_int, *const c_char) -> *mut c_char;
+    SETNS c"setns": extern "C" fn(c_int, c_int) -> c_int;
+    THRD_CREATE c"thrd_create": unsafe extern "C" fn(*mut pthread_t, Body, *mut c_void) -> c_int;
+    UNSHARE c"unshare": extern "C" fn(c_int) -> c_int;
+}
+
 impl<F: Copy> NextFunction<F> {
-    pub const fn new(name: &'static CStr) -> Self {
-        Self { name, address: AtomicPtr::new(std::ptr::null_mut()), signature: PhantomData }
+    const fn new() -> Self {
+        Self { address: AtomicPtr::new(std::ptr::null_mut()), signature: PhantomData }
     }
 
-    /// The first call takes the loader's lock.
+    /// Looks it up if an earlier library's constructor calls it, or if it is in a library that was loaded later.
     pub fn get(&self) -> F {
         const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
         if self.address.load(Ordering::Relaxed).is_null() {
-            self.address.store(crate::next_function(self.name), Ordering::Relaxed);
+            let (name, _) = ALL.iter().find(|(_, it)| std::ptr::eq(*it, &self.address)).expect("it is in the table");
+            assert!(look_up(name, &self.address), "the C library has {name:?}");
         }
         // SAFETY: it is the address of the function with this name, and `F` is its type.
         unsafe { std::mem::transmute_copy(&self.address.load(Ordering::Relaxed)) }
     }
+}
+
+/// Called before the program's own code.
+pub fn look_up_all() {
+    if ALL.iter().filter(|(name, address)| !look_up(name, address)).count() > 0 {
+        // SAFETY: this has no conditions. Older C libraries lack some, and the program must not find that error.
+        unsafe { libc::dlerror() };
+    }
+}
+
+fn look_up(name: &CStr, address: &AtomicPtr<c_void>) -> bool {
+    // SAFETY: the name ends with a zero.
+    let found = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) };
+    address.store(found, Ordering::Relaxed);
+    !found.is_null()
 }

@@ -1,35 +1,63 @@
-//! The library's constructor, which runs before the program's own code.
+//! Starts this library, before the program's own code.
+//!
+//! The constructors of the program's libraries run before this one's. So it starts earlier if they start a thread, or grow.
+
+use std::ffi::c_void;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use weft_run_protocol::ControlArea;
 use weft_sys::loaded_objects;
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::interpose::{deep_binding, memory_file_calls, program_heap, thread_calls};
 use crate::job::mappings::Flags;
 use crate::job::state::{Access, Job, STATE};
+use crate::job::thread_count;
 use crate::runtime::{c_library, obstacles, other_allocator, own_mappings, releasing_calls, threads};
-use crate::{fork, gate, static_memory, tracking};
+use crate::tracking::HAS_GROWN_EARLY;
+use crate::{agent, fork, gate, next_function, static_memory, tracking};
 
 #[used]
 #[unsafe(link_section = ".init_array")]
-static START: extern "C" fn() = start;
+static CONSTRUCTOR: extern "C" fn() = once;
 
-extern "C" fn start() {
+static HAS_STARTED: AtomicBool = AtomicBool::new(false);
+
+/// Starts it, unless that was done. The process has one thread until then.
+pub extern "C" fn once() {
+    if !HAS_STARTED.swap(true, Ordering::Relaxed) {
+        threads::as_ours(next_function::look_up_all);
+        start();
+    }
+}
+
+/// Called after the program's memory has grown, while this thread holds no lock of this library.
+#[inline]
+pub fn if_grown() {
+    #[cold]
+    fn unless_inside_allocator() {
+        HAS_GROWN_EARLY.store(false, Ordering::Relaxed);
+        // Another allocator calls `mmap` while it starts, and holds its locks.
+        if !HAS_STARTED.load(Ordering::Relaxed) && threads::as_ours(other_allocator::is_absent) {
+            once();
+        }
+    }
+    if HAS_GROWN_EARLY.load(Ordering::Relaxed) {
+        unless_inside_allocator();
+    }
+}
+
+fn start() {
     let Some(job) = std::env::var("WEFT_RUN").ok().and_then(|setting| read_job(&setting)) else { return };
     c_library::begin();
-    let _ = threads::CREATE.get();
-    deep_binding::begin();
     releasing_calls::begin();
-    memory_file_calls::begin();
     if !other_allocator::redirect_c_library() {
         return obstacles::report("it has its own allocator, which cannot be overridden with this C library");
     }
     c_library::redirect_allocations();
     fork::register_handlers();
-    program_heap::serve_this_thread();
     job.claim();
     STATE.job.get_or_init(|| job);
-    thread_calls::count_only_this_thread();
+    thread_count::count_only_this_thread();
     gate::begin();
     let ranges = static_memory::find();
     Access::shared().expect("this process has claimed the state").process(|process| {
@@ -51,7 +79,7 @@ fn read_job(setting: &str) -> Option<Job> {
     let mut thread_local_bytes = 0;
     loaded_objects::for_each(|object| thread_local_bytes += object.thread_local_bytes.next_multiple_of(PAGE_BYTES));
     // SAFETY: the page has zeros, and is never unmapped.
-    let (owner, exit_key) = (unsafe { &*owner.cast() }, thread_calls::create_exit_key()?);
+    let (owner, exit_key) = (unsafe { &*owner.cast() }, thread_count::create_exit_key(end_thread)?);
     Some(Job {
         socket,
         token: token.try_into().ok()?,
@@ -62,4 +90,10 @@ fn read_job(setting: &str) -> Option<Job> {
         thread_local_bytes,
         exit_key,
     })
+}
+
+extern "C" fn end_thread(_: *mut c_void) {
+    if thread_count::subtract() {
+        agent::dismiss();
+    }
 }

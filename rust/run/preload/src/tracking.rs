@@ -3,6 +3,7 @@
 //! While the job fits, a process reserves what it maps. So paging begins before the limit can be exceeded, and nothing polls.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use weft_run_protocol::Request;
 
@@ -15,6 +16,9 @@ use crate::{agent, gate};
 const JOINS_ABOVE_BYTES: u64 = 8 << 20;
 /// It reserves this part more than it has mapped, so that it rarely asks.
 const SPARE_PART: u64 = 16;
+
+/// Whether the process has reached that size before this library has started.
+pub static HAS_GROWN_EARLY: AtomicBool = AtomicBool::new(false);
 
 /// Records a mapping that has no content yet.
 pub fn add(process: &mut Process, range: Range<u64>, flags: Flags) {
@@ -40,7 +44,8 @@ fn record(process: &mut Process, range: Range<u64>, flags: Flags, is_empty: bool
 
 /// Called after the mappings have grown or shrunk.
 pub fn note_size(process: &mut Process) {
-    let (Some(job), bytes) = (STATE.job.get(), process.mappings.content_bytes()) else { return };
+    let bytes = process.mappings.content_bytes();
+    let Some(job) = STATE.job.get() else { return HAS_GROWN_EARLY.store(bytes > JOINS_ABOVE_BYTES, Ordering::Relaxed) };
     if process.phase == Phase::Small && bytes > JOINS_ABOVE_BYTES && job.is_owner() {
         match gate::arm().and_then(|()| agent::start(process, agent::Origin::New)) {
             Ok(_) => process.phase = Phase::Native { reserved_bytes: 0 },

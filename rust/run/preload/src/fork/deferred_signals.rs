@@ -1,13 +1,13 @@
-//! Defers signals until `fork` returns.
+//! Defers signals from this library's fork handlers until the C library holds no lock.
 //!
-//! This library's fork handlers block signals for milliseconds. When they end, the heap and the C library's list of handlers are
-//! still locked, so a signal handler that then called `fork` or `exit` would deadlock.
+//! These handlers block signals for milliseconds. Before glibc 2.36, the list of handlers is still locked when they end, so a signal
+//! handler that then called `fork` or `exit` would deadlock.
 //!
 //! Signals are not deferred earlier: a garbage collector may have suspended the holder of a lock that the fork waits for, and
 //! then waits until the forking thread has handled its signal too.
 
 use std::cell::Cell;
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 use std::ptr::null_mut;
 
 /// The kernel kills a thread that causes one of these while it is blocked.
@@ -20,6 +20,9 @@ thread_local! {
 
 /// Calls `fork`, and then delivers the signals that [`begin`] has deferred.
 pub fn around<T>(fork: impl FnOnce() -> T) -> T {
+    if !locks_handlers() {
+        return fork();
+    }
     // SAFETY: zeros are the empty set.
     let outer = DEFERRED.replace(Some(unsafe { std::mem::zeroed() }));
     let result = fork();
@@ -28,6 +31,12 @@ pub fn around<T>(fork: impl FnOnce() -> T) -> T {
         unsafe { libc::pthread_sigmask(libc::SIG_UNBLOCK, &raw const deferred, null_mut()) };
     }
     result
+}
+
+fn locks_handlers() -> bool {
+    // SAFETY: the version is a constant string.
+    let version = unsafe { CStr::from_ptr(libc::gnu_get_libc_version()) }.to_str().unwrap_or_default();
+    version.split('.').map(|part| part.parse().unwrap_or(0)).lt([2_u32, 36])
 }
 
 /// Called by the last handler before a fork. It does nothing outside [`around`].

@@ -26,15 +26,13 @@ const STREAM_LOCK_OFFSET: usize = 136;
 const STREAM_LOCK_BYTES: usize = 16;
 
 unsafe extern "C" {
-    pub fn _IO_list_lock();
-    pub fn _IO_list_unlock();
     fn _IO_iter_begin() -> *mut c_void;
     fn _IO_iter_end() -> *mut c_void;
     fn _IO_iter_next(at: *mut c_void) -> *mut c_void;
     fn _IO_iter_file(at: *mut c_void) -> *mut u8;
 }
 
-/// Called by the thread that is about to fork, while no page can be evicted.
+/// Called by the thread that is about to fork, while no page can be evicted. It has locked the list of streams.
 pub fn make_resident(Process { mappings, paged_threads, .. }: &mut Process) {
     let touch = |at: usize, before: usize, after: usize| _ = touch_all(mappings, at - before, before + after);
     let frame = 0_u8;
@@ -46,16 +44,14 @@ pub fn make_resident(Process { mappings, paged_threads, .. }: &mut Process) {
     touch(record, thread_local_bytes, if cfg!(target_arch = "x86_64") { THREAD_BYTES } else { thread_local_bytes });
     paged_threads.retain(|record| mappings.has(*record));
     paged_threads.iter().for_each(|record| touch(*record as usize, 0, THREAD_BYTES));
-    // SAFETY: the lock keeps the streams open, and the thread that has it can take it again.
+    // SAFETY: the lock keeps the streams open.
     unsafe {
-        _IO_list_lock();
         let mut at = _IO_iter_begin();
         // A stream that is lost would raise SIGBUS.
         while at != _IO_iter_end() && touch_all(mappings, _IO_iter_file(at) as usize, STREAM_BYTES) {
             touch(_IO_iter_file(at).add(STREAM_LOCK_OFFSET).cast::<usize>().read(), 0, STREAM_LOCK_BYTES);
             at = _IO_iter_next(at);
         }
-        _IO_list_unlock();
     }
 }
 

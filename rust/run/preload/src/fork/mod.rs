@@ -19,65 +19,85 @@ use weft_run_protocol::Request;
 
 use crate::agent::joining::Welcome;
 use crate::agent::{self, Origin};
-use crate::interpose::thread_calls;
 use crate::job::state::{Access, Membership, Phase, Process, STATE, job};
-use crate::next_function;
+use crate::job::thread_count;
+use crate::next_function::{ForkHandler as Handler, REGISTER_ATFORK};
+use crate::runtime::heap_locks::{self, HeapLocks};
+use crate::runtime::threads::BlockedSignals;
 use crate::runtime::{obstacles, own_heap, own_mappings, threads};
-
-type Handler = Option<unsafe extern "C" fn()>;
-type Register = unsafe extern "C" fn(Handler, Handler, Handler, *mut c_void) -> c_int;
 
 /// A fork in progress.
 struct Fork {
+    heap: HeapLocks,
+    /// Blocked until the heap is unlocked.
+    signals: BlockedSignals,
     announcement: Option<io::Result<Welcome>>,
-    access: Access,
+    access: Option<Access>,
 }
 
 thread_local! {
     static FORK: Cell<Option<ManuallyDrop<Fork>>> = const { Cell::new(None) };
 }
 
-/// Registers this library's handlers, unless they are. Returns the C library's function for that.
+/// Registers this library's handlers, unless they are.
 ///
 /// They must run last before a fork, and first after it. Handlers run in the order of their registration, and a library's
 /// constructor may precede this one's, so the first registration of any handler registers these.
-pub fn register_handlers() -> Register {
+pub fn register_handlers() {
     static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
-    // An allocator may be starting, and before glibc 2.34 these calls allocate.
-    threads::as_ours(|| {
-        let register: Register = next_function(c"__register_atfork");
-        if !IS_REGISTERED.swap(true, Ordering::Relaxed) {
-            // SAFETY: the last handler does only what a child with one thread may do. This library is never unloaded.
-            unsafe { register(Some(prepare), Some(resume_parent), Some(begin_child), null_mut()) };
-        }
-        register
-    })
+    if !IS_REGISTERED.swap(true, Ordering::Relaxed) {
+        // SAFETY: the last handler does only what a child with one thread may do. This library is never unloaded.
+        unsafe { register(Some(prepare), Some(resume_parent), Some(begin_child), null_mut()) };
+    }
+}
+
+/// The list of handlers must not be paged, because a child reads it before any has run.
+unsafe fn register(before: Handler, parent: Handler, child: Handler, object: *mut c_void) -> c_int {
+    // SAFETY: the caller's promise.
+    threads::as_ours(|| unsafe { REGISTER_ATFORK.get()(before, parent, child, object) })
 }
 
 /// What `pthread_atfork` calls.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __register_atfork(before: Handler, parent: Handler, child: Handler, object: *mut c_void) -> c_int {
-    // SAFETY: the caller's promise. The list of handlers must not be paged, because a child reads it before any has run.
-    threads::as_ours(|| unsafe { register_handlers()(before, parent, child, object) })
+    register_handlers();
+    // SAFETY: the caller's promise.
+    unsafe { register(before, parent, child, object) }
+}
+
+/// This library's own `pthread_atfork` (`build.rs`). Only jemalloc has all three handlers, which those below call.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_pthread_atfork(before: Handler, parent: Handler, child: Handler) -> c_int {
+    register_handlers();
+    if let (Some(lock), Some(unlock), Some(reset)) = (before, parent, child) {
+        heap_locks::HANDLERS.get_or_init(|| heap_locks::Handlers { lock, unlock, reset });
+        return 0;
+    }
+    // SAFETY: the caller's promise.
+    unsafe { register(before, parent, child, null_mut()) }
 }
 
 extern "C" fn prepare() {
+    let heap = HeapLocks::take();
     deferred_signals::begin();
-    let Some(access) = Access::exclusive() else { return };
-    let announcement = access.process(|process| {
-        let parent = process.active_membership().filter(|it| !it.reports_forks)?;
-        if process.phase == Phase::Evicted {
-            libc_footprint::make_resident(process);
-        }
-        process.advise_forks(0..u64::MAX, libc::MADV_DOFORK);
-        Some(Welcome::request(Some(parent.space)))
-    });
-    FORK.set(Some(ManuallyDrop::new(Fork { announcement, access })));
+    let (signals, access) = (BlockedSignals::new(), Access::exclusive());
+    let announcement = access.as_ref().and_then(|access| access.process(announce));
+    FORK.set(Some(ManuallyDrop::new(Fork { heap, signals, announcement, access })));
+}
+
+fn announce(process: &mut Process) -> Option<io::Result<Welcome>> {
+    let parent = process.active_membership().filter(|it| !it.reports_forks)?;
+    if process.phase == Phase::Evicted {
+        libc_footprint::make_resident(process);
+    }
+    process.advise_forks(0..u64::MAX, libc::MADV_DOFORK);
+    Some(Welcome::request(Some(parent.space)))
 }
 
 /// Also called after a fork has failed. The pager drops its snapshot when the connection closes.
 extern "C" fn resume_parent() {
-    if let Some(Fork { announcement, access }) = FORK.take().map(ManuallyDrop::into_inner) {
+    let Some(Fork { heap, signals, announcement, access }) = FORK.take().map(ManuallyDrop::into_inner) else { return };
+    if let Some(access) = access {
         access.process(|process| {
             if announcement.is_some_and(|welcome| welcome.is_ok()) {
                 job().call(Request::Forked);
@@ -85,31 +105,39 @@ extern "C" fn resume_parent() {
             process.advise_forks(0..u64::MAX, libc::MADV_DONTFORK);
         });
     }
+    heap.release_in_parent();
+    drop(signals);
 }
 
-/// The program's heap is still locked.
 unsafe extern "C" fn begin_child() {
-    own_heap::begin_anew();
-    let Some(Fork { announcement, access }) = FORK.take().map(ManuallyDrop::into_inner) else { return };
-    // SAFETY: the child has only this thread, which has closed it in `prepare`.
-    unsafe { STATE.barrier.forget_other_threads() };
-    access.process(|process| {
-        let gaps: Vec<_> = process.mappings.all().filter(|(_, flags)| flags.is_not_inherited).collect();
-        gaps.into_iter().for_each(|(gap, _)| drop(process.mappings.remove(gap)));
-        let parent = process.active_membership();
-        (process.agent, process.membership, process.locks_future) = (None, None, false);
-        if STATE.job.get().is_some() && parent.is_none_or(|parent| join(process, parent, announcement)) {
-            job().claim();
-            thread_calls::count_only_this_thread();
-        }
-        // The kernel has wiped the resident pages, and this tells the pager to drop the evicted ones.
-        process
-            .mappings
-            .all()
-            .filter(|(_, flags)| flags.is_wiped)
-            .for_each(|(it, _)| drop(own_mappings::span(&it).discard()));
-        process.advise_forks(0..u64::MAX, libc::MADV_DONTFORK);
-    });
+    own_heap::recover_from_fork();
+    let Some(Fork { heap, signals, announcement, access }) = FORK.take().map(ManuallyDrop::into_inner) else { return };
+    if let Some(access) = access {
+        // SAFETY: the child has only this thread, which has closed it in `prepare`.
+        unsafe { STATE.barrier.forget_other_threads() };
+        access.process(|process| take_over(process, announcement));
+    }
+    heap.release_in_child();
+    drop(signals);
+}
+
+/// Makes the parent's state that of the child.
+fn take_over(process: &mut Process, announcement: Option<io::Result<Welcome>>) {
+    let gaps: Vec<_> = process.mappings.all().filter(|(_, flags)| flags.is_not_inherited).collect();
+    gaps.into_iter().for_each(|(gap, _)| drop(process.mappings.remove(gap)));
+    let parent = process.active_membership();
+    (process.agent, process.membership, process.locks_future) = (None, None, false);
+    if STATE.job.get().is_some() && parent.is_none_or(|parent| join(process, parent, announcement)) {
+        job().claim();
+        thread_count::count_only_this_thread();
+    }
+    // The kernel has wiped the resident pages, and this tells the pager to drop the evicted ones.
+    process
+        .mappings
+        .all()
+        .filter(|(_, flags)| flags.is_wiped)
+        .for_each(|(it, _)| drop(own_mappings::span(&it).discard()));
+    process.advise_forks(0..u64::MAX, libc::MADV_DONTFORK);
 }
 
 /// Returns `false` if the child is served without its own doing, like that of a raw `clone`.

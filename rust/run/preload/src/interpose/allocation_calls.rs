@@ -12,9 +12,10 @@ use tikv_jemalloc_sys as jemalloc;
 use weft_sys::memory::PAGE_BYTES;
 
 use crate::interpose::program_heap;
+use crate::next_function::MALLOC_USABLE_SIZE;
 use crate::runtime::other_allocator::{self, Allocator};
-use crate::runtime::{own_heap, threads};
-use crate::{next_function, set_errno};
+use crate::runtime::{heap_locks, own_heap, threads};
+use crate::{set_errno, start};
 
 unsafe extern "C" {
     fn __libc_free(at: *mut c_void);
@@ -47,7 +48,24 @@ impl Heap {
 
 /// Calls `own` in this library's threads and `program` in all others, with the program's own allocator if it has one.
 fn allocate(own: impl FnOnce() -> *mut u8, program: impl FnOnce(Option<&Allocator>) -> *mut c_void) -> *mut c_void {
-    or_no_memory(if threads::is_ours() { own().cast() } else { program(other_allocator::next()) })
+    if threads::is_ours() {
+        return or_no_memory(own().cast());
+    }
+    or_no_memory(match other_allocator::next() {
+        None => in_heap(|| program(None)),
+        other => program(other),
+    })
+}
+
+/// Makes a call that allocates from the program's heap.
+#[inline]
+fn in_heap(call: impl FnOnce() -> *mut c_void) -> *mut c_void {
+    let found = heap_locks::inside(|| {
+        program_heap::serve_this_thread();
+        call()
+    });
+    start::if_grown();
+    found
 }
 
 /// Programs print the reason of a failure, which jemalloc does not always set.
@@ -85,7 +103,7 @@ unsafe extern "C" fn realloc(at: *mut c_void, size: size_t) -> *mut c_void {
     let moved = unsafe {
         match Heap::of(at) {
             Heap::Own => own_heap::reallocate(at.cast(), size).cast(),
-            Heap::Program if program_heap::before_free(at) => jemalloc::realloc(at, size),
+            Heap::Program if program_heap::before_free(at) => in_heap(|| jemalloc::realloc(at, size)),
             // It has gaps, which can neither be copied nor used again.
             Heap::Program if size <= jemalloc::malloc_usable_size(at) => at,
             Heap::Program => null_mut(),
@@ -117,7 +135,7 @@ unsafe extern "C" fn free(at: *mut c_void) {
             Heap::Own => own_heap::free(at.cast()),
             Heap::Program => {
                 if program_heap::before_free(at) {
-                    jemalloc::free(at);
+                    heap_locks::inside(|| jemalloc::free(at));
                 }
             }
             Heap::Other(other) => (other.free)(at),
@@ -187,11 +205,8 @@ unsafe extern "C" fn malloc_usable_size(at: *mut c_void) -> size_t {
         Heap::Program => unsafe { jemalloc::malloc_usable_size(at) },
         // SAFETY: as above.
         Heap::Other(other) => unsafe { (other.usable_size)(at) },
-        Heap::CLibrary => {
-            let usable: unsafe extern "C" fn(*mut c_void) -> size_t = next_function(c"malloc_usable_size");
-            // SAFETY: as above.
-            unsafe { usable(at) }
-        }
+        // SAFETY: as above.
+        Heap::CLibrary => unsafe { MALLOC_USABLE_SIZE.get()(at) },
     }
 }
 

@@ -6,13 +6,12 @@
 
 use std::arch::naked_asm;
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::ptr::null_mut;
-use std::sync::atomic::{AtomicPtr, Ordering};
 
 use weft_sys::loaded_objects::{self, Object};
 
 use crate::interpose::library_search;
 use crate::next_function;
+use crate::next_function::DLOPEN;
 use crate::runtime::other_allocator;
 
 /// The functions that must come from this library, unless the program has another allocator.
@@ -31,7 +30,7 @@ const ALLOCATING: [&CStr; 12] = [
     c"malloc_trim",
 ];
 /// Those that always must.
-const REPLACED: [&CStr; 17] = [
+const REPLACED: &[&CStr] = &[
     c"mmap",
     c"mmap64",
     c"munmap",
@@ -44,22 +43,13 @@ const REPLACED: [&CStr; 17] = [
     c"pwrite",
     c"pwrite64",
     c"pthread_create",
+    c"thrd_create",
     c"fork",
     c"forkpty",
     c"daemon",
     c"sbrk",
     c"brk",
 ];
-
-/// The C library's `dlopen`, once this library has begun.
-static DLOPEN: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
-
-type Dlopen = unsafe extern "C" fn(*const c_char, c_int) -> *mut c_void;
-
-/// Called before the program's own code.
-pub fn begin() {
-    DLOPEN.store(next_function::<*mut c_void>(c"dlopen"), Ordering::Relaxed);
-}
 
 /// Goes on in the C library's `dlopen` unless the flags have `RTLD_DEEPBIND` (8). That function looks at its return address:
 /// which library calls decides where it searches. So it must be entered by a jump.
@@ -98,7 +88,7 @@ unsafe extern "C" fn dlopen(path: *const c_char, flags: c_int) -> *mut c_void {
 
 /// Opens a library in place of the code at `caller`.
 unsafe extern "C" fn open_for(path: *const c_char, flags: c_int, caller: *const c_void) -> *mut c_void {
-    let open: Dlopen = next_function(c"dlopen");
+    let open = DLOPEN.get();
     // SAFETY: the caller's promise: it is null or a string.
     let name = (!path.is_null()).then(|| unsafe { CStr::from_ptr(path) });
     // SAFETY: the caller's promise. A library that is loaded under this name comes before any search.

@@ -7,11 +7,8 @@ use std::ffi::{c_char, c_int};
 
 use libc::locale_t;
 
-use crate::next_function::NextFunction;
+use crate::next_function::{NEWLOCALE, SETLOCALE};
 use crate::runtime::{own_heap, threads};
-
-type SetLocale = unsafe extern "C" fn(c_int, *const c_char) -> *mut c_char;
-type NewLocale = unsafe extern "C" fn(c_int, *const c_char, locale_t) -> locale_t;
 
 /// Calls `body`, which allocates outside paged memory as long as there is room.
 fn unpaged<T>(body: impl FnOnce() -> T) -> T {
@@ -20,16 +17,14 @@ fn unpaged<T>(body: impl FnOnce() -> T) -> T {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn setlocale(category: c_int, name: *const c_char) -> *mut c_char {
-    static NEXT: NextFunction<SetLocale> = NextFunction::new(c"setlocale");
     // SAFETY: the caller's promise.
-    unpaged(|| unsafe { NEXT.get()(category, name) })
+    unpaged(|| unsafe { SETLOCALE.get()(category, name) })
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn newlocale(categories: c_int, name: *const c_char, base: locale_t) -> locale_t {
-    static NEXT: NextFunction<NewLocale> = NextFunction::new(c"newlocale");
     // SAFETY: the caller's promise.
-    unpaged(|| unsafe { NEXT.get()(categories, name, base) })
+    unpaged(|| unsafe { NEWLOCALE.get()(categories, name, base) })
 }
 
 /// What libstdc++ calls.

@@ -15,9 +15,10 @@ use weft_sys::memory::PAGE_BYTES;
 
 use crate::job::mappings::Flags;
 use crate::job::state::{Access, STATE};
+use crate::next_function::BRK;
 use crate::runtime::releasing_calls::functions;
 use crate::runtime::{obstacles, own_mappings, threads};
-use crate::tracking;
+use crate::{start, tracking};
 
 /// A mapping is paged if it has the first two of these flags, and none of the others.
 const KIND: c_int =
@@ -109,6 +110,7 @@ unsafe fn map(
             access.process(|process| tracking::add(process, pages_at(mapped, len), flags));
         }
         drop(access);
+        start::if_grown();
         if flags & libc::MAP_POPULATE != 0 && protection & libc::PROT_READ != 0 && len < UNPOPULATED_BYTES_MIN {
             // SAFETY: the new mapping is readable.
             (0..len).step_by(PAGE_BYTES).for_each(|at| _ = unsafe { mapped.cast::<u8>().add(at).read_volatile() });
@@ -164,7 +166,7 @@ unsafe extern "C" fn sbrk(increment: isize) -> *mut c_void {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn brk(end: *mut c_void) -> c_int {
-    let brk: unsafe extern "C" fn(*mut c_void) -> c_int = crate::next_function(c"brk");
+    let brk = BRK.get();
     // SAFETY: the caller's promise.
     moving_break(|| unsafe { brk(end) })
 }

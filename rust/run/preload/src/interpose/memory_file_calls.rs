@@ -9,7 +9,7 @@ use libc::{off_t, size_t, ssize_t};
 use weft_sys::memory::{PAGE_BYTES, Span};
 
 use crate::job::state::Access;
-use crate::next_function::NextFunction;
+use crate::next_function::{AtOffset, NextFunction, PREAD, PWRITE};
 use crate::runtime::threads;
 
 /// The most that is brought in for one system call.
@@ -19,21 +19,13 @@ const TRIES: u32 = 8;
 /// Below this offset, a short count means the end of a file.
 const ADDRESS_MIN: off_t = 1 << 36;
 
-/// Both are cancellation points, so they may unwind.
-type Call = unsafe extern "C-unwind" fn(c_int, *mut c_void, size_t, off_t) -> ssize_t;
-
 struct Function {
     number: c_long,
-    next: NextFunction<Call>,
+    next: &'static NextFunction<AtOffset>,
 }
 
-static READ: Function = Function { number: libc::SYS_pread64, next: NextFunction::new(c"pread64") };
-static WRITE: Function = Function { number: libc::SYS_pwrite64, next: NextFunction::new(c"pwrite64") };
-
-/// Looks the functions up before the program's own code: it may call them in a signal handler.
-pub fn begin() {
-    let _ = [&READ, &WRITE].map(|function| function.next.get());
-}
+static READ: Function = Function { number: libc::SYS_pread64, next: &PREAD };
+static WRITE: Function = Function { number: libc::SYS_pwrite64, next: &PWRITE };
 
 impl Function {
     /// # Safety

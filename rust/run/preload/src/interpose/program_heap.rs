@@ -3,6 +3,7 @@
 //! The C library's allocator maps memory past this library. jemalloc also keeps its metadata apart, so freeing an object touches
 //! no evicted page.
 
+use std::cell::Cell;
 use std::ffi::{c_int, c_uint, c_void};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -29,6 +30,10 @@ const KEPT_MS: isize = 1000;
 
 static ARENAS: [AtomicU32; ARENAS_MAX] = [const { AtomicU32::new(0) }; ARENAS_MAX];
 static NEXT: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    static HAS_ARENA: Cell<bool> = const { Cell::new(false) };
+}
 
 /// What `experimental.arenas_create_ext` expects.
 #[repr(C)]
@@ -149,12 +154,20 @@ unsafe extern "C" fn merge_extents(
     false
 }
 
-/// Makes this thread allocate paged memory. Returns whether that worked.
-pub fn serve_this_thread() -> bool {
+/// Makes this thread allocate paged memory. Called before each allocation, because not every thread starts in this library.
+#[inline]
+pub fn serve_this_thread() {
+    if !HAS_ARENA.replace(true) {
+        HAS_ARENA.set(choose_arena());
+    }
+}
+
+#[cold]
+fn choose_arena() -> bool {
     let place = &ARENAS[NEXT.fetch_add(1, Ordering::Relaxed) % ARENAS_MAX];
     if place.load(Ordering::Acquire) == 0 {
         let Some(made) = make_arena() else { return false };
-        // Two threads may make one each; the second is used by its thread alone.
+        // Two threads may make one each; the second is not used.
         let _ = place.compare_exchange(0, made, Ordering::AcqRel, Ordering::Relaxed);
     }
     control(c"thread.arena", &place.load(Ordering::Acquire))

@@ -4,50 +4,43 @@
 //! it is absent while the program enters a namespace.
 
 use std::ffi::{c_int, c_void};
-use std::sync::atomic::Ordering;
 
 use crate::agent::joining::Welcome;
 use crate::agent::{self, Origin};
-use crate::interpose::program_heap;
-use crate::job::state::{Access, STATE, job};
-use crate::runtime::threads::{self, Body};
-use crate::{gate, next_function};
-
-/// Creates the key whose destructor runs when a counted thread exits.
-pub fn create_exit_key() -> Option<libc::pthread_key_t> {
-    extern "C" fn at_exit(_: *mut c_void) {
-        if STATE.thread_count.fetch_sub(1, Ordering::SeqCst) == 1 {
-            agent::dismiss();
-        }
-    }
-    let mut key = 0;
-    // SAFETY: the key is a live value, and the destructor lives as long as the process.
-    (unsafe { libc::pthread_key_create(&raw mut key, Some(at_exit)) } == 0).then_some(key)
-}
-
-/// Called at the start, and in each forked child.
-pub fn count_only_this_thread() {
-    STATE.thread_count.store(1, Ordering::SeqCst);
-    uncount_at_exit();
-}
-
-fn uncount_at_exit() {
-    // SAFETY: the key exists, and any value but null has its destructor called.
-    unsafe { libc::pthread_setspecific(job().exit_key, (&raw const STATE).cast()) };
-}
+use crate::job::state::{Access, STATE};
+use crate::job::thread_count;
+use crate::next_function::{Body, PTHREAD_CREATE, SETNS, THRD_CREATE, UNSHARE};
+use crate::{gate, start};
 
 /// `pthread_exit` may unwind through this.
 extern "C-unwind" fn begin_thread(start: *mut c_void) -> *mut c_void {
-    // SAFETY: `pthread_create` below has made it for this thread.
+    // SAFETY: `start_counted` has made it for this thread.
     let (body, argument) = *unsafe { Box::from_raw(start.cast::<(Body, *mut c_void)>()) };
-    program_heap::serve_this_thread();
-    uncount_at_exit();
+    thread_count::subtract_at_exit();
     // SAFETY: this has no conditions.
     let record = unsafe { libc::pthread_self() };
     if let Some(access) = Access::shared() {
         access.process(|process| process.mappings.has(record) && process.paged_threads.insert(record));
     }
     body(argument)
+}
+
+/// Starts a thread with `create`, which returns 0 if it succeeds.
+fn start_counted(body: Body, argument: *mut c_void, create: impl FnOnce(Body, *mut c_void) -> c_int) -> c_int {
+    start::once();
+    gate::arm_early();
+    if STATE.job.get().is_none() {
+        return create(body, argument);
+    }
+    thread_count::add();
+    let start = Box::into_raw(Box::new((body, argument)));
+    let failed = create(begin_thread, start.cast());
+    if failed != 0 {
+        // SAFETY: no thread has taken it.
+        drop(unsafe { Box::from_raw(start) });
+        thread_count::subtract();
+    }
+    failed
 }
 
 #[unsafe(no_mangle)]
@@ -57,27 +50,19 @@ unsafe extern "C" fn pthread_create(
     body: Body,
     argument: *mut c_void,
 ) -> c_int {
-    let create = threads::CREATE.get();
-    gate::arm_early();
-    if STATE.job.get().is_none() {
-        // SAFETY: the caller's promise.
-        return unsafe { create(id, attributes, body, argument) };
-    }
-    STATE.thread_count.fetch_add(1, Ordering::SeqCst);
-    let start = Box::into_raw(Box::new((body, argument)));
-    // SAFETY: the caller's promise; the new thread takes the box.
-    let failed = unsafe { create(id, attributes, begin_thread, start.cast()) };
-    if failed != 0 {
-        // SAFETY: no thread has taken it.
-        drop(unsafe { Box::from_raw(start) });
-        STATE.thread_count.fetch_sub(1, Ordering::SeqCst);
-    }
-    failed
+    // SAFETY: the caller's promise.
+    start_counted(body, argument, |body, argument| unsafe { PTHREAD_CREATE.get()(id, attributes, body, argument) })
+}
+
+/// The body returns an `int`, in the register in which others return a pointer.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn thrd_create(id: *mut libc::pthread_t, body: Body, argument: *mut c_void) -> c_int {
+    // SAFETY: the caller's promise.
+    start_counted(body, argument, |body, argument| unsafe { THRD_CREATE.get()(id, body, argument) })
 }
 
 fn without_agent(is_needed: bool, call: impl FnOnce() -> c_int) -> c_int {
-    let is_alone = STATE.thread_count.load(Ordering::SeqCst) == 1;
-    let Some(access) = (is_needed && is_alone && agent::dismiss()).then(Access::shared).flatten() else {
+    let Some(access) = (is_needed && thread_count::is_one() && agent::dismiss()).then(Access::shared).flatten() else {
         return call();
     };
     // Afterwards, the pager's socket may be in another network namespace.
@@ -95,7 +80,7 @@ fn without_agent(is_needed: bool, call: impl FnOnce() -> c_int) -> c_int {
 
 #[unsafe(no_mangle)]
 extern "C" fn unshare(flags: c_int) -> c_int {
-    let unshare: extern "C" fn(c_int) -> c_int = next_function(c"unshare");
+    let unshare = UNSHARE.get();
     without_agent(
         flags & (libc::CLONE_NEWUSER | libc::CLONE_THREAD | libc::CLONE_SIGHAND | libc::CLONE_VM) != 0,
         || unshare(flags),
@@ -104,7 +89,7 @@ extern "C" fn unshare(flags: c_int) -> c_int {
 
 #[unsafe(no_mangle)]
 extern "C" fn setns(file: c_int, kinds: c_int) -> c_int {
-    let setns: extern "C" fn(c_int, c_int) -> c_int = next_function(c"setns");
+    let setns = SETNS.get();
     without_agent(kinds == 0 || kinds & (libc::CLONE_NEWUSER | libc::CLONE_NEWNS | libc::CLONE_NEWTIME) != 0, || {
         setns(file, kinds)
     })

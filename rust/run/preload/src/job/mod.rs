@@ -2,3 +2,4 @@
 
 pub mod mappings;
 pub mod state;
+pub mod thread_count;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::c_int;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use weft_run_protocol::{ControlArea, Mailbox, ROUND_BLOCKS, Request, Token};
@@ -22,7 +22,6 @@ pub static STATE: State = State {
     barrier: Barrier::new(),
     job: OnceLock::new(),
     has_fork_advice: AtomicBool::new(false),
-    thread_count: AtomicU32::new(1),
     process: Mutex::new(Process {
         phase: Phase::Small,
         mappings: Mappings::new(),
@@ -40,8 +39,6 @@ pub struct State {
     pub job: OnceLock<Job>,
     /// Whether the program has ever given `MADV_DONTFORK` or `MADV_WIPEONFORK`.
     pub has_fork_advice: AtomicBool,
-    /// The program's threads.
-    pub thread_count: AtomicU32,
     process: Mutex<Process>,
 }
 

@@ -2,6 +2,7 @@
 
 pub mod barrier;
 pub mod c_library;
+pub mod heap_locks;
 pub mod obstacles;
 pub mod other_allocator;
 pub mod own_heap;

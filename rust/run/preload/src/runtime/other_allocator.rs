@@ -90,6 +90,12 @@ pub fn is_in_use() -> bool {
     next().is_some() || FIRST.get().is_some_and(|first| loaded_objects::is_definition(first.malloc as *const c_void))
 }
 
+/// Whether `malloc` is this library's, and allocates from its heap. It may be called before that has started.
+pub fn is_absent() -> bool {
+    let first = crate::function(libc::RTLD_DEFAULT, c"malloc");
+    next().is_none() && (base_of(first) == base_of(is_absent as *const c_void) || !loaded_objects::is_definition(first))
+}
+
 /// If the executable or an earlier library has `malloc`, has the C library and the loader call the functions below instead.
 /// They allocate whenever a thread starts. Returns whether this library's threads are safe from that allocator.
 pub fn redirect_c_library() -> bool {

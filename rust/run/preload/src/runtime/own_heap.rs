@@ -5,7 +5,7 @@
 //! * Why two? A thread of the program can fault at any instruction, if its stack is paged or a signal handler runs. So what it
 //!   allocates in this library's code comes from a second heap, whose lock the agent never takes.
 //! * What if memory is freed on the other side? It is put on a list, without a lock, and its own side frees it later.
-//! * What if the process forks while a thread holds a lock? The child begins new heaps, and keeps what it finds in the old ones
+//! * What if the process forks while a thread holds a lock? The child begins that heap anew, and keeps what it finds in the old one
 //!   for ever.
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -17,10 +17,11 @@ use weft_sys::memory::PAGE_BYTES;
 use weft_sys::spin_lock::Lock;
 
 use crate::runtime::barrier::Barrier;
-use crate::runtime::{own_mappings, threads};
+use crate::runtime::own_mappings::{self, Zone};
+use crate::runtime::threads;
 
-/// Address space for the small allocations of each heap. Only what is used takes memory.
-const HEAP_BYTES: [usize; 2] = [8 << 20, 64 << 20];
+/// Up to this size, each heap also takes allocations that could be made elsewhere.
+const SPARE_BYTES: [usize; 2] = [4 << 20, 32 << 20];
 /// Larger allocations are mapped one by one: the kernel clears them, and only when they are touched.
 const LARGE_BYTES: usize = 256 << 10;
 
@@ -61,7 +62,7 @@ impl Heap {
         HEAPS.iter().find_map(|heap| {
             let base = heap.base.load(Ordering::Relaxed);
             let offset = (at as usize).wrapping_sub(base);
-            (base != 0 && offset < HEAP_BYTES[heap.index]).then_some((heap, offset))
+            (base != 0 && offset < heap.used.load(Ordering::Relaxed)).then_some((heap, offset))
         })
     }
 
@@ -91,22 +92,17 @@ struct Space(usize);
 // SAFETY: every part of the mapping is handed out once.
 unsafe impl Allocator for Space {
     fn alloc(&self, size: usize) -> (*mut u8, usize, u32) {
-        let (heap, len, size) = (&HEAPS[self.0], HEAP_BYTES[self.0], size.next_multiple_of(PAGE_BYTES));
+        let (heap, size) = (&HEAPS[self.0], size.next_multiple_of(PAGE_BYTES));
+        let Some(at) = [Zone::AgentHeap, Zone::GuestHeap][self.0].extend(size) else { return (null_mut(), 0, 0) };
         if heap.base.load(Ordering::Relaxed) == 0 {
-            let Some(base) = own_mappings::reserve(len) else { return (null_mut(), 0, 0) };
-            // A debugger finds the program's libraries through the loader's records, which are in the second.
-            if self.0 == 0 {
-                own_mappings::leave_out_of_core_files(base, len);
-            }
-            own_mappings::keep_small(base, len);
-            heap.base.store(base as usize, Ordering::Release);
+            heap.base.store(at as usize, Ordering::Release);
         }
-        let offset = heap.used.load(Ordering::Relaxed);
-        let at = (heap.base.load(Ordering::Relaxed) + offset) as *mut u8;
-        if size > len - offset || !own_mappings::open(at, size) {
-            return (null_mut(), 0, 0);
+        // A debugger finds the program's libraries through the loader's records, which are in the second.
+        if self.0 == 0 {
+            own_mappings::leave_out_of_core_files(at, size);
         }
-        heap.used.store(offset + size, Ordering::Release);
+        own_mappings::keep_small(at, size);
+        heap.used.store(at as usize + size - heap.base.load(Ordering::Relaxed), Ordering::Release);
         (at, size, 0)
     }
 
@@ -140,10 +136,10 @@ pub fn has(at: *const u8) -> bool {
     Heap::of(at).is_some()
 }
 
-/// Whether this thread's heap has room for allocations that could be made elsewhere. Rust's cannot.
+/// Whether this thread's heap takes allocations that could be made elsewhere. Rust's cannot.
 pub fn has_spare_room() -> bool {
     let heap = Heap::of_this_thread();
-    heap.used.load(Ordering::Relaxed) < HEAP_BYTES[heap.index] / 2
+    heap.used.load(Ordering::Relaxed) < SPARE_BYTES[heap.index]
 }
 
 /// As the functions of C: the C library allocates too, for the threads that it starts.
@@ -198,9 +194,9 @@ pub unsafe fn free(at: *mut u8) {
     });
 }
 
-/// In a forked child: begins new heaps, because a thread that exists only in the parent may have used these.
-pub fn begin_anew() {
-    for heap in &HEAPS {
+/// In a forked child: begins a heap anew if a thread that exists only in the parent was using it.
+pub fn recover_from_fork() {
+    for heap in HEAPS.iter().filter(|heap| heap.allocator.is_held()) {
         heap.parents.store(heap.used.load(Ordering::Relaxed), Ordering::Relaxed);
         heap.returned.store(null_mut(), Ordering::Relaxed);
         // SAFETY: the child has one thread, this one.

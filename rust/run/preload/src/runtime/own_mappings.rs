@@ -16,23 +16,35 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 #[derive(Clone, Copy)]
 pub enum Zone {
     Library,
+    /// The two [heaps of this library](super::own_heap), which grow without gaps.
+    AgentHeap,
+    GuestHeap,
     /// jemalloc's metadata, which is not paged.
     Metadata,
     Heap,
 }
 
-static USED_BYTES: [AtomicUsize; 3] = [const { AtomicUsize::new(0) }; 3];
+static USED_BYTES: [AtomicUsize; 5] = [const { AtomicUsize::new(0) }; 5];
 
 impl Zone {
     pub fn addresses(self) -> Range<usize> {
-        let unit = &raw const USED_BYTES as usize / 64;
-        let [start, end] =
-            [[16, 17], [17, 18], [18, 32]][self as usize].map(|part| (part * unit) & !(HUGE_PAGE_BYTES - 1));
+        let unit = &raw const USED_BYTES as usize / 256;
+        let [start, end] = [[64, 66], [66, 67], [67, 68], [68, 72], [72, 128]][self as usize]
+            .map(|part| (part * unit) & !(HUGE_PAGE_BYTES - 1));
         start..end
     }
 
     /// Maps zeros after all earlier mappings of the zone.
     pub fn map(self, len: usize, align: usize, protection: c_int) -> Option<*mut u8> {
+        self.place(len, align, protection, true)
+    }
+
+    /// The same, directly after them, so that no memory of the program comes between.
+    pub fn extend(self, len: usize) -> Option<*mut u8> {
+        self.place(len, PAGE_BYTES, PROT_READ | PROT_WRITE, false)
+    }
+
+    fn place(self, len: usize, align: usize, protection: c_int, may_skip: bool) -> Option<*mut u8> {
         let (used, zone, mut skipped) = (&USED_BYTES[self as usize], self.addresses(), 0);
         loop {
             let before = used.load(Ordering::Relaxed);
@@ -54,7 +66,7 @@ impl Zone {
             }
             // The program has asked for these addresses too.
             unmap(at.cast(), len);
-            skipped = (2 * skipped).max(HUGE_PAGE_BYTES);
+            skipped = (may_skip || before == 0).then(|| (2 * skipped).max(HUGE_PAGE_BYTES))?;
         }
     }
 }

@@ -12,7 +12,7 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::next_function::NextFunction;
+use crate::next_function::PTHREAD_CREATE;
 use crate::runtime::own_mappings;
 
 const STACK_BYTES: usize = 256 << 10;
@@ -20,13 +20,6 @@ const STACK_BYTES: usize = 256 << 10;
 const EXIT_PATIENCE: Duration = Duration::from_secs(1);
 // <pthread.h>
 const PTHREAD_CANCEL_DISABLE: c_int = 1;
-
-/// The body of a thread in C.
-pub type Body = extern "C-unwind" fn(*mut c_void) -> *mut c_void;
-type Create = unsafe extern "C" fn(*mut libc::pthread_t, *const libc::pthread_attr_t, Body, *mut c_void) -> c_int;
-
-/// Looked up before the program's own code: that takes the loader's lock, which a library's constructor holds.
-pub static CREATE: NextFunction<Create> = NextFunction::new(c"pthread_create");
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
@@ -111,7 +104,7 @@ impl Thread {
             let mut attributes = std::mem::zeroed();
             libc::pthread_attr_init(&raw mut attributes);
             libc::pthread_attr_setstack(&raw mut attributes, stack.base as *mut c_void, stack.len);
-            let failed = CREATE.get()(&raw mut id, &raw const attributes, run::<F>, start.cast());
+            let failed = PTHREAD_CREATE.get()(&raw mut id, &raw const attributes, run::<F>, start.cast());
             libc::pthread_attr_destroy(&raw mut attributes);
             if failed != 0 {
                 drop(Box::from_raw(start));
