@@ -6,9 +6,10 @@ use pyo3::prelude::*;
 use weft_run_server::Settings;
 use weft_sys::files::duplicate;
 
-/// Pages the processes that connect to `listener` with `token`, until the caller shuts down its end of `control`. Both
-/// descriptors stay the caller's. When this returns, the kernel kills the processes that are still connected.
+/// Pages the processes that connect to `listener` or `other_listener` with `token`, until the caller shuts down its end of `control`.
+/// All descriptors stay the caller's. When this returns, the kernel kills the processes that are still connected.
 #[pyfunction]
+#[pyo3(signature = (listener, control, token, local_bytes, remote_bytes, outage_timeout_s, shards, other_listener=None))]
 #[expect(clippy::too_many_arguments, reason = "they are the settings")]
 pub fn serve_job(
     py: Python<'_>,
@@ -19,9 +20,11 @@ pub fn serve_job(
     remote_bytes: u64,
     outage_timeout_s: f64,
     shards: usize,
+    other_listener: Option<i32>,
 ) -> PyResult<()> {
     let outage_timeout = Duration::try_from_secs_f64(outage_timeout_s).map_err(std::io::Error::other)?;
     let settings = Settings { token: token.as_bytes().try_into()?, local_bytes, remote_bytes, outage_timeout, shards };
-    let (listener, control) = (duplicate(listener)?, duplicate(control)?);
-    Ok(py.detach(|| weft_run_server::serve(listener, control, settings))?)
+    let listeners = [listener].into_iter().chain(other_listener).map(duplicate).collect::<Result<_, _>>()?;
+    let control = duplicate(control)?;
+    Ok(py.detach(|| weft_run_server::serve(listeners, control, settings))?)
 }

@@ -105,6 +105,12 @@ pub fn base_of(at: *const c_void) -> usize {
     describe(at, RTLD_DL_LINKMAP).map_or(0, |(info, _)| info.dli_fbase as usize)
 }
 
+/// The path under which the object was loaded that has this address. It must never be unloaded.
+pub fn path_of(at: *const c_void) -> Option<&'static CStr> {
+    // SAFETY: the loader keeps the string as long as the object.
+    describe(at, RTLD_DL_LINKMAP).map(|(info, _)| unsafe { CStr::from_ptr(info.dli_fname) })
+}
+
 /// The handle for `dlinfo` of the object that has this address.
 pub fn handle_of(at: *const c_void) -> Option<*mut c_void> {
     describe(at, RTLD_DL_LINKMAP).map(|(_, handle)| handle)

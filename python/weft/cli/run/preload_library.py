@@ -45,12 +45,13 @@ def run_by_library(
         connect(coordinator, outage_timeout=outage_timeout_s) if coordinator is not None else nullcontext() as cluster,
         Supervisor(cluster, region, command, sizes, is_verbose=is_verbose) as supervisor,
     ):
+        needed = {"WEFT_RUN": supervisor.variable, **registration_cache_overrides(os.environ), **_gate_variables()}
         environment = {
             "LD_PRELOAD": " ".join([str(library), *os.environ.get("LD_PRELOAD", "").split()]),
-            "WEFT_RUN": supervisor.variable,
+            # The library carries these into a step that has its own environment.
+            "WEFT_RUN_VARIABLES": " ".join([*needed, "WEFT_HIDE_KERNEL_FEATURES"]),
+            **needed,
             **(dask_overrides(os.environ) if is_cgroup_limit(measure_memory()) else {}),
-            **registration_cache_overrides(os.environ),
-            **_gate_variables(),
         }
         status = program.run(
             command, lambda: os.environ.update(environment), supervisor.start, on_stop=supervisor.note_stop_signal

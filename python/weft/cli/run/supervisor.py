@@ -67,12 +67,13 @@ class Supervisor:
     @property
     def variable(self) -> str:
         """The value of WEFT_RUN, with which processes find the pager."""
-        return f"{self._pager.socket_name} {self._pager.token} {self._sizes.local_bytes}"
+        pager, sizes = self._pager, self._sizes
+        return f"{pager.socket_name} {pager.token} {sizes.local_bytes} {sizes.remote_bytes} {pager.socket_path}".strip()
 
     def start(self) -> None:
         """Begin to serve. The program runs already, so it keeps the user's limit of open files."""
         raise_open_files_limit()
-        self._watchdog = Watchdog(self._pager.socket_name)
+        self._watchdog = Watchdog(self._pager.socket_name, self._pager.socket_path)
         self._pager.send_watchdog(self._watchdog.queue)
         serve = partial(self._pager.serve, self._outage.timeout_s)
         vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "places": self._places.serve}

@@ -1,5 +1,6 @@
 """Finds out from /proc why the preload library does not serve a running process."""
 
+import os
 import re
 import struct
 from collections import Counter
@@ -40,7 +41,10 @@ def find_cause(process: Path, *, is_connected: bool) -> str | None:
 def _why_not_loaded(process: Path) -> str:
     variables = (process / "environ").read_bytes().split(b"\0")
     if not any(one.startswith(b"LD_PRELOAD=") and LIBRARY.name.encode() in one for one in variables):
-        return "its LD_PRELOAD lacks Weft's library; append to that variable instead of replacing it"
+        return (
+            "its LD_PRELOAD lacks Weft's library: it runs under a sanitizer, Valgrind or WEFT_RUN=off, its sandbox "
+            f"hides {LIBRARY}, or a static or Go program has replaced its environment"
+        )
     if dict(struct.iter_unpack("LL", (process / "auxv").read_bytes())).get(_AT_SECURE):
         return "its loader ignored LD_PRELOAD, because it was started setuid, setgid or with file capabilities"
     if not (process / "root" / LIBRARY.relative_to("/")).exists():
@@ -49,8 +53,9 @@ def _why_not_loaded(process: Path) -> str:
 
 
 def _why_not_connected(process: Path) -> str | None:
-    if (process / "ns/net").readlink() != Path("/proc/self/ns/net").readlink():
-        return "it is in another network namespace, from which it cannot reach `weft run`"
+    is_isolated = (process / "ns/net").readlink() != Path("/proc/self/ns/net").readlink()
+    if is_isolated and not any((process / "root/var/tmp").glob(f"weft-run-{os.getpid()}-*")):
+        return "it is in another network namespace, and without the job's /var/tmp it cannot reach `weft run`"
     limit = re.search(r"^Max open files +(\d+)", (process / "limits").read_text(), re.MULTILINE)
     if limit is not None and int(limit[1]) < _OPEN_FILES_MIN:
         return f"it may open only {limit[1]} files (RLIMIT_NOFILE)"

@@ -11,6 +11,7 @@
 //! A process that stays small has no agent, and a job that fits its limit takes no fault in the pager.
 
 mod agent;
+mod exec;
 mod fork;
 mod gate;
 mod gate_stress;

@@ -12,6 +12,10 @@ use libc::{locale_t, off_t, pid_t, pthread_attr_t, pthread_t, size_t, ssize_t, t
 /// The body of a thread in C.
 pub type Body = extern "C-unwind" fn(*mut c_void) -> *mut c_void;
 pub type ForkHandler = Option<unsafe extern "C" fn()>;
+/// The arguments or the environment of a program.
+pub type Texts = *const *const c_char;
+type Execute = unsafe extern "C" fn(*const c_char, Texts, Texts) -> c_int;
+type Spawn = unsafe extern "C" fn(*mut pid_t, *const c_char, *const c_void, *const c_void, Texts, Texts) -> c_int;
 /// `pread` and `pwrite`. Both are cancellation points, so they may unwind.
 pub type AtOffset = unsafe extern "C-unwind" fn(c_int, *mut c_void, size_t, off_t) -> ssize_t;
 
@@ -33,16 +37,23 @@ functions! {
     BRK c"brk": unsafe extern "C" fn(*mut c_void) -> c_int;
     DAEMON c"daemon": extern "C" fn(c_int, c_int) -> c_int;
     DLOPEN c"dlopen": unsafe extern "C" fn(*const c_char, c_int) -> *mut c_void;
+    EXECVE c"execve": Execute;
+    EXECVPE c"execvpe": Execute;
+    FEXECVE c"fexecve": unsafe extern "C" fn(c_int, Texts, Texts) -> c_int;
     FORK c"fork": extern "C" fn() -> pid_t;
     FORKPTY c"forkpty": unsafe extern "C" fn(*mut c_int, *mut c_char, *const termios, *const winsize) -> pid_t;
     MALLOC_USABLE_SIZE c"malloc_usable_size": unsafe extern "C" fn(*mut c_void) -> size_t;
     NEWLOCALE c"newlocale": unsafe extern "C" fn(c_int, *const c_char, locale_t) -> locale_t;
+    POPEN c"popen": unsafe extern "C-unwind" fn(*const c_char, *const c_char) -> *mut libc::FILE;
+    POSIX_SPAWN c"posix_spawn": Spawn;
+    POSIX_SPAWNP c"posix_spawnp": Spawn;
     PREAD c"pread64": AtOffset;
     PTHREAD_CREATE c"pthread_create": unsafe extern "C" fn(*mut pthread_t, *const pthread_attr_t, Body, *mut c_void) -> c_int;
     PWRITE c"pwrite64": AtOffset;
     REGISTER_ATFORK c"__register_atfork": unsafe extern "C" fn(ForkHandler, ForkHandler, ForkHandler, *mut c_void) -> c_int;
     SETLOCALE c"setlocale": unsafe extern "C" fn(c_int, *const c_char) -> *mut c_char;
     SETNS c"setns": extern "C" fn(c_int, c_int) -> c_int;
+    SYSTEM c"system": unsafe extern "C-unwind" fn(*const c_char) -> c_int;
     THRD_CREATE c"thrd_create": unsafe extern "C" fn(*mut pthread_t, Body, *mut c_void) -> c_int;
     UNSHARE c"unshare": extern "C" fn(c_int) -> c_int;
 }
@@ -73,8 +84,14 @@ pub fn look_up_all() {
 }
 
 fn look_up(name: &CStr, address: &AtomicPtr<c_void>) -> bool {
-    // SAFETY: the name ends with a zero.
-    let found = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) };
+    // Before glibc 2.36, `dlsym` finds the oldest version, which gives a file that is no program to the shell.
+    let has_versions = cfg!(target_arch = "x86_64") && name.to_bytes().starts_with(b"posix_spawn");
+    // SAFETY: the names end with a zero.
+    let found = unsafe {
+        let found = libc::dlsym(libc::RTLD_NEXT, name.as_ptr());
+        let in_version = |version: &CStr| libc::dlvsym(libc::RTLD_NEXT, name.as_ptr(), version.as_ptr());
+        if has_versions && found == in_version(c"GLIBC_2.2.5") { in_version(c"GLIBC_2.15") } else { found }
+    };
     address.store(found, Ordering::Relaxed);
     !found.is_null()
 }

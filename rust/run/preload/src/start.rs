@@ -12,9 +12,9 @@ use weft_sys::memory::PAGE_BYTES;
 use crate::job::mappings::Flags;
 use crate::job::state::{Access, Job, STATE};
 use crate::job::thread_count;
-use crate::runtime::{c_library, obstacles, other_allocator, own_mappings, releasing_calls, threads};
+use crate::runtime::{c_library, obstacles, other_allocator, own_mappings, releasing_calls, threads, variables};
 use crate::tracking::HAS_GROWN_EARLY;
-use crate::{agent, fork, gate, next_function, static_memory, tracking};
+use crate::{agent, exec, fork, gate, next_function, static_memory, tracking};
 
 #[used]
 #[unsafe(link_section = ".init_array")]
@@ -26,6 +26,7 @@ static HAS_STARTED: AtomicBool = AtomicBool::new(false);
 pub extern "C" fn once() {
     if !HAS_STARTED.swap(true, Ordering::Relaxed) {
         threads::as_ours(next_function::look_up_all);
+        variables::hide();
         start();
     }
 }
@@ -50,6 +51,7 @@ fn start() {
     let Some(job) = std::env::var("WEFT_RUN").ok().and_then(|setting| read_job(&setting)) else { return };
     c_library::begin();
     releasing_calls::begin();
+    exec::environment::begin();
     if !other_allocator::redirect_c_library() {
         return obstacles::report("it has its own allocator, which cannot be overridden with this C library");
     }
@@ -67,11 +69,11 @@ fn start() {
     });
 }
 
-/// The setting has the name of the pager's socket, the token, and `--local` in bytes.
+/// The setting has the name of the pager's socket, the token, `--local` and `--remote` in bytes, and the path of its other socket.
 fn read_job(setting: &str) -> Option<Job> {
     let mut words = setting.split(' ');
-    let (socket, token, local_bytes) =
-        (words.next()?.to_owned(), words.next()?.as_bytes(), words.next()?.parse().ok()?);
+    let (socket, token) = (words.next()?.to_owned(), words.next()?.as_bytes());
+    let (local_bytes, remote_bytes) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
     let owner = own_mappings::map(PAGE_BYTES + ControlArea::BYTES)?;
     let control_area = ControlArea(owner as u64 + PAGE_BYTES as u64);
     own_mappings::span(&(owner as u64..control_area.0)).wipe_in_children().ok()?;
@@ -82,8 +84,10 @@ fn read_job(setting: &str) -> Option<Job> {
     let (owner, exit_key) = (unsafe { &*owner.cast() }, thread_count::create_exit_key(end_thread)?);
     Some(Job {
         socket,
+        socket_path: words.next().map(str::to_owned),
         token: token.try_into().ok()?,
         local_bytes,
+        remote_bytes,
         control_area,
         evictor_stacks: Default::default(),
         owner,

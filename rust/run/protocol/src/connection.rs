@@ -20,14 +20,15 @@ const FILES_MAX: usize = 5;
 pub struct Connection(pub OwnedFd);
 
 impl Connection {
-    /// Connects to the pager's abstract socket.
+    /// Connects to the pager's abstract socket, or from another network namespace to the one with this `path`.
     ///
     /// # Errors
-    /// The pager has exited or is in another network namespace, or there is no free descriptor.
-    pub fn connect(name: &str) -> io::Result<Self> {
+    /// The pager has exited or cannot be reached, or there is no free descriptor.
+    pub fn connect(name: &str, path: Option<&str>) -> io::Result<Self> {
         let socket = net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let address = SocketAddrUnix::new_abstract_name(name.as_bytes())?;
-        retry_on_intr(|| net::connect(&socket, &address))?;
+        let connect = |address| retry_on_intr(|| net::connect(&socket, &address));
+        connect(address).or_else(|error| connect(SocketAddrUnix::new(path.ok_or(error)?)?).or(Err(error)))?;
         Ok(Self(socket))
     }
 

@@ -5,6 +5,7 @@ import secrets
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -15,6 +16,8 @@ from weft.dataplane import serve_job
 
 _BACKLOG: Final = 4096
 _RECORD_BYTES_MAX: Final = 1 << 20
+_SOCKET_FOLDERS: Final = ("/var/tmp", "/tmp")  # noqa: S108 - the name is random, and `bind` replaces nothing
+"""Sandboxes hide the second more often."""
 _SHARDS_MAX: Final = 8
 _CPUS_PER_SHARD: Final = 4
 _LOCAL_BYTES_PER_SHARD: Final = 512 << 20
@@ -40,14 +43,18 @@ class PagerChannel:
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._listener.bind(f"\0{self.socket_name}")
         self._listener.listen(_BACKLOG)
+        self._file_listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.socket_path = _listen_in_folder(self._file_listener, self.socket_name)
+        """For processes in other network namespaces. Empty if no folder is writable."""
         self._own_end, self._pager_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 
     def serve(self, outage_timeout_s: float) -> None:
         """Run the pager until `stop` is called. Raises OSError."""
         listener, control = self._listener.fileno(), self._pager_end.fileno()
         sizes = self._sizes.local_bytes, self._sizes.remote_bytes
+        other = self._file_listener.fileno() if self.socket_path else None
         try:
-            serve_job(listener, control, self.token, *sizes, outage_timeout_s, self._shards)
+            serve_job(listener, control, self.token, *sizes, outage_timeout_s, self._shards, other)
         finally:
             # Unlike closing, this also applies to duplicates that the pager's threads may still hold.
             with suppress(OSError):
@@ -74,5 +81,19 @@ class PagerChannel:
 
     def close(self) -> None:
         """Close the sockets."""
-        for one in (self._listener, self._own_end, self._pager_end):
+        for one in (self._listener, self._file_listener, self._own_end, self._pager_end):
             one.close()
+        if self.socket_path:
+            with suppress(OSError):
+                Path(self.socket_path).unlink()
+
+
+def _listen_in_folder(listener: socket.socket, name: str) -> str:
+    """Like an abstract socket, it is open to all users: a step may change its own."""
+    for folder in _SOCKET_FOLDERS:
+        with suppress(OSError):
+            listener.bind(path := f"{folder}/{name}")
+            Path(path).chmod(0o666)
+            listener.listen(_BACKLOG)
+            return path
+    return ""

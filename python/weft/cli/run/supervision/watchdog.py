@@ -31,6 +31,7 @@ for round in 1 2 3 4 5; do
         kill -9 "${process%/maps}" 2>/dev/null
     done
 done
+rm -f "$SOCKET"
 """
 _NOTICE: Final = "weft: `weft run` was killed, and the job's paged memory is lost with it"
 
@@ -38,7 +39,7 @@ _NOTICE: Final = "weft: `weft run` was killed, and the job's paged memory is los
 class Watchdog:
     """Armed until `cancel` is called. Does nothing if no shell can be started."""
 
-    def __init__(self, job: str) -> None:
+    def __init__(self, job: str, socket_path: str = "") -> None:
         self.queue = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         """The descriptors that are sent through this socket stay open as long as the shell runs."""
         self.queue.bind("")
@@ -55,7 +56,7 @@ class Watchdog:
             self._shell = os.posix_spawn(
                 SHELL,
                 [SHELL.name, "-c", _SCRIPT],
-                {"NOTICE": _NOTICE, "JOB": job},
+                {"NOTICE": _NOTICE, "JOB": job, "SOCKET": socket_path},
                 file_actions=[(os.POSIX_SPAWN_DUP2, descriptor, number) for number, descriptor in inherited.items()],
                 setpgroup=0,
                 setsigmask=(),

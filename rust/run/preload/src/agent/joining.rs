@@ -28,9 +28,9 @@ pub struct Welcome {
 impl Welcome {
     /// With a `parent`, the pager takes a snapshot of that address space for the child that joins through this.
     pub fn request(parent: Option<u64>) -> io::Result<Self> {
-        let connection = Connection::connect(&job().socket).map_err(|error| match error.kind() {
+        let connection = Connection::connect(&job().socket, job().socket_path.as_deref()).map_err(|error| match error.kind() {
             kind @ io::ErrorKind::ConnectionRefused => {
-                io::Error::new(kind, "`weft run` cannot be reached from another network namespace, or has exited")
+                io::Error::new(kind, "`weft run` has exited, or cannot be reached: from another network namespace, that needs its /var/tmp")
             }
             _ => error,
         })?;

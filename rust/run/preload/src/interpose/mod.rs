@@ -1,4 +1,4 @@
-//! The C library's functions that this library replaces, except those that fork.
+//! The C library's functions that this library replaces, except those that fork or run another program.
 
 pub mod allocation_calls;
 pub mod deep_binding;

@@ -46,8 +46,11 @@ pub struct State {
 pub struct Job {
     /// The name of the pager's socket.
     pub socket: String,
+    /// The path of its socket for other network namespaces.
+    pub socket_path: Option<String>,
     pub token: Token,
     pub local_bytes: u64,
+    pub remote_bytes: u64,
     pub control_area: ControlArea,
     /// The addresses of the stacks of an agent's further threads, for the next agent and for children.
     pub evictor_stacks: [AtomicUsize; ROUND_BLOCKS - 1],

@@ -10,7 +10,6 @@
 //! | the data of a tracer that wraps `read` and the like | any call | this library calls the C library directly |
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
-use std::os::unix::ffi::OsStringExt;
 use std::ptr::null_mut;
 use std::sync::OnceLock;
 
@@ -18,6 +17,7 @@ use libc::size_t;
 use weft_sys::loaded_objects::{self, base_of};
 
 use crate::runtime::other_allocator::{self, Calloc, Malloc};
+use crate::runtime::variables::{self, Environment};
 use crate::runtime::{own_heap, threads};
 use crate::{function, next_function};
 
@@ -29,8 +29,8 @@ const SPECIFIC_BLOCK: (size_t, size_t) = (32, 16);
 const ERRORS: usize = 134;
 const UNKNOWN_ERROR: &CStr = c"Unknown error";
 
-/// The variables that the pager and Rust read, as names and values.
-static VARIABLES: OnceLock<Vec<(Vec<u8>, CString)>> = OnceLock::new();
+/// The variables that the pager and Rust read.
+static VARIABLES: OnceLock<Vec<CString>> = OnceLock::new();
 static ERROR_TEXTS: OnceLock<[&'static CStr; ERRORS]> = OnceLock::new();
 /// The functions with which the loader allocated before.
 static LOADERS: OnceLock<Loaders> = OnceLock::new();
@@ -40,17 +40,13 @@ struct Loaders {
     calloc: Calloc,
 }
 
-unsafe extern "C" {
-    fn __real_getenv(name: *const c_char) -> *mut c_char;
-}
-
 /// Called before the program's own code.
 pub fn begin() {
     // The program's allocator must not start before this library has.
     threads::as_ours(bypass_wrappers);
-    let variables = std::env::vars_os().map(|(name, value)| (name.into_vec(), value.into_vec()));
-    let read = variables.filter(|(name, _)| name.starts_with(b"WEFT_") || name.starts_with(b"RUST_"));
-    let _ = VARIABLES.set(read.filter_map(|(name, value)| Some((name, CString::new(value).ok()?))).collect());
+    let entries = Environment::of_process().entries().chain(variables::carried().iter().map(CString::as_c_str));
+    let is_read = |entry: &&CStr| [b"WEFT_", b"RUST_"].iter().any(|prefix| entry.to_bytes().starts_with(*prefix));
+    let _ = VARIABLES.set(entries.filter(is_read).map(CStr::to_owned).collect());
     let _ = ERROR_TEXTS.set(std::array::from_fn(|number| match number {
         // Linux does not use these, and the C library would allocate their text.
         41 | 58 => UNKNOWN_ERROR,
@@ -63,10 +59,9 @@ pub fn begin() {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_getenv(name: *const c_char) -> *mut c_char {
     // SAFETY: the caller gives a string.
-    let Some(variables) = VARIABLES.get() else { return unsafe { __real_getenv(name) } };
-    // SAFETY: as above.
     let name = unsafe { CStr::from_ptr(name) }.to_bytes();
-    variables.iter().find(|(each, _)| each == name).map_or(null_mut(), |(_, value)| value.as_ptr().cast_mut())
+    let in_copy = |entries: &'static Vec<CString>| entries.iter().find_map(|entry| variables::value_in(entry, name));
+    VARIABLES.get().map_or_else(|| variables::find(name), in_copy).map_or(null_mut(), |value| value.as_ptr().cast_mut())
 }
 
 /// This library's own `strerror_r` (`build.rs`).

@@ -9,3 +9,4 @@ pub mod own_heap;
 pub mod own_mappings;
 pub mod releasing_calls;
 pub mod threads;
+pub mod variables;

@@ -73,11 +73,11 @@ impl Pager {
         ready.into_iter().for_each(|newcomer| self.hear_newcomer(newcomer));
         let is_crowded =
             self.newcomers.iter().filter(|it| matches!(it.stage, Stage::Connected(_))).count() >= STRANGERS_MAX;
-        self.listener.set_paused(is_crowded);
+        self.listeners.iter_mut().for_each(|listener| listener.set_paused(is_crowded));
         if is_crowded {
             self.newcomers.retain(|it| !matches!(it.stage, Stage::Connected(at) if clock::since(at) > HELLO_PATIENCE));
-        } else if self.listener.is_ready(&self.reactor)
-            && let Ok(socket) = accept_with(&*self.listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK)
+        } else if let Some(listener) = self.listeners.iter().find(|listener| listener.is_ready(&self.reactor))
+            && let Ok(socket) = accept_with(&**listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK)
             && let Ok(connection) = Watched::new(Connection(socket), &mut self.reactor)
         {
             self.newcomers.push(Newcomer { connection, stage: Stage::Connected(clock::now()) });

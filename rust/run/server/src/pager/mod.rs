@@ -81,20 +81,20 @@ struct Pager {
     retrying_since: Option<Instant>,
     supervisor: Supervisor,
     watchdog: Option<Watchdog>,
-    /// That of the listener. Mailboxes have it too, so that the watchdog finds the processes that map one.
+    /// That of the first listener. Mailboxes have it too, so that the watchdog finds the processes that map one.
     name: String,
-    listener: Watched<OwnedFd>,
+    listeners: Vec<Watched<OwnedFd>>,
     reactor: Reactor,
 }
 
-/// Pages the processes that connect to `listener`, until the other end of `control` is shut down.
+/// Pages the processes that connect to one of the `listeners`, until the other end of `control` is shut down.
 ///
 /// # Errors
 /// A variable is invalid, or this process has run out of descriptors. The kernel then kills the connected processes.
-pub fn serve(listener: OwnedFd, control: OwnedFd, settings: Settings) -> io::Result<()> {
+pub fn serve(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> io::Result<()> {
     assert!((1..=SHARDS_MAX).contains(&settings.shards));
     let _ = rustix::thread::set_name(c"weft-pager");
-    let mut pager = Pager::new(listener, control, settings)?;
+    let mut pager = Pager::new(listeners, control, settings)?;
     loop {
         pager.reactor.wait_or_receive(None, None)?;
         if pager.supervisor.connection.is_ready(&pager.reactor) {
@@ -112,12 +112,12 @@ pub fn serve(listener: OwnedFd, control: OwnedFd, settings: Settings) -> io::Res
 }
 
 impl Pager {
-    fn new(listener: OwnedFd, control: OwnedFd, settings: Settings) -> io::Result<Self> {
+    fn new(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> io::Result<Self> {
         let options = Options { outage_timeout: settings.outage_timeout, ..Options::default() };
         options.check().map_err(io::Error::other)?;
         let mut reactor = Reactor::new(Arc::new(Waker::new()?), Dialing::Threads)?;
-        rustix::io::ioctl_fionbio(&listener, true)?;
-        let address = SocketAddrUnix::try_from(getsockname(&listener)?)?;
+        listeners.iter().try_for_each(|listener| rustix::io::ioctl_fionbio(listener, true))?;
+        let address = SocketAddrUnix::try_from(getsockname(&listeners[0])?)?;
         let moves = EvictionMethod::of_this_machine() == EvictionMethod::Move;
         let storage = Storage::new(settings.remote_bytes > 0, settings.shards, &options, reactor.waker())?;
         let reads = Reads::new(options.buffer_bytes, settings.shards, storage.hasher, reactor.waker())?;
@@ -144,7 +144,7 @@ impl Pager {
             supervisor: Supervisor::new(control, &mut reactor)?,
             watchdog: None,
             name: String::from_utf8_lossy(address.abstract_name().unwrap_or_default()).into_owned(),
-            listener: Watched::new(listener, &mut reactor)?,
+            listeners: listeners.into_iter().map(|it| Watched::new(it, &mut reactor)).collect::<io::Result<_>>()?,
             options,
             reactor,
         })

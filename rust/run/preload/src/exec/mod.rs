@@ -1,0 +1,9 @@
+//! Gives this library to each program that the job starts and that can load it, whatever its environment, and to no other.
+//!
+//! Everything here may run in a child of `vfork` or in a signal handler, so it allocates nothing.
+
+mod calls;
+pub mod environment;
+mod scratch;
+mod shell;
+mod target;

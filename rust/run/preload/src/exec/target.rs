@@ -1,0 +1,149 @@
+//! Finds out from a program's file whether it can load this library.
+
+use std::ffi::{CStr, c_char, c_int};
+
+use elf::abi::{DT_NEEDED, PT_INTERP};
+use elf::endian::NativeEndian;
+use elf::{CommonElfData, ElfBytes};
+
+use super::scratch;
+use crate::runtime::own_mappings;
+use crate::runtime::variables;
+
+#[cfg(target_arch = "x86_64")]
+const MACHINE: u16 = elf::abi::EM_X86_64;
+#[cfg(target_arch = "aarch64")]
+const MACHINE: u16 = elf::abi::EM_AARCH64;
+/// How the libraries of sanitizers are named. They must come first, and need the addresses that this library uses.
+const SANITIZERS: [&[u8]; 5] = [b"libasan.", b"libtsan.", b"liblsan.", b"libhwasan.", b"libclang_rt."];
+/// The kernel follows so many scripts, and reads so much of each.
+const SCRIPTS_MAX: u32 = 4;
+const SCRIPT_HEAD_BYTES: usize = 256;
+/// Where the C library searches without `PATH`.
+const DEFAULT_PATH: &CStr = c"/bin:/usr/bin";
+
+/// What a program does with this library in its `LD_PRELOAD`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reaction {
+    Loads,
+    /// It is static, or has privileges.
+    Ignores,
+    /// It fails, or its loader prints an error.
+    Rejects,
+}
+
+/// The program of a call, as the program has named it.
+#[derive(Clone, Copy)]
+pub enum Target {
+    /// A path, relative to an open folder. The pointer may be bad.
+    Path(c_int, *const c_char),
+    /// A name that is searched for in `PATH` unless it has a slash.
+    Name(*const c_char),
+    Open(c_int),
+}
+
+pub fn is_sanitizer(library: &[u8]) -> bool {
+    let name = library.rsplit(|byte| *byte == b'/').next().unwrap_or(library);
+    SANITIZERS.iter().any(|prefix| name.starts_with(prefix))
+}
+
+impl Target {
+    /// A file that cannot be read is taken for an ordinary program. This may change `errno`.
+    pub fn reaction(self) -> Reaction {
+        match self {
+            Self::Path(folder, path) => of_path(folder, path, SCRIPTS_MAX),
+            Self::Open(file) => of_file(file, SCRIPTS_MAX),
+            // SAFETY: the C library reads the name too.
+            Self::Name(name) => match unsafe { CStr::from_ptr(name) }.to_bytes() {
+                bytes if bytes.contains(&b'/') => of_path(libc::AT_FDCWD, name, SCRIPTS_MAX),
+                bytes => search(bytes),
+            },
+        }
+        .unwrap_or(Reaction::Loads)
+    }
+}
+
+fn search(name: &[u8]) -> Option<Reaction> {
+    let mut folders = variables::find(b"PATH").unwrap_or(DEFAULT_PATH).to_bytes().split(|byte| *byte == b':');
+    folders.find_map(|folder| {
+        let parts = [if folder.is_empty() { b"." } else { folder }, b"/", name];
+        // SAFETY: the path is a live string.
+        let is_executable = |path| unsafe { libc::access(path, libc::X_OK) } == 0;
+        scratch::with_text(parts.into_iter(), |path| {
+            is_executable(path).then(|| of_path(libc::AT_FDCWD, path, SCRIPTS_MAX)).flatten()
+        })?
+    })
+}
+
+/// The status of a regular file. Opening any other could wait, or have an effect.
+fn regular_status(folder: c_int, path: *const c_char, flags: c_int) -> Option<libc::stat> {
+    // SAFETY: the structure consists of integers. Only the kernel reads the path.
+    unsafe {
+        let mut status: libc::stat = std::mem::zeroed();
+        let is_found = libc::syscall(libc::SYS_newfstatat, folder, path, &raw mut status, flags) == 0;
+        (is_found && status.st_mode & libc::S_IFMT == libc::S_IFREG).then_some(status)
+    }
+}
+
+fn of_path(folder: c_int, path: *const c_char, scripts_left: u32) -> Option<Reaction> {
+    regular_status(folder, path, 0)?;
+    // SAFETY: the descriptor is this function's. Unlike `open` and `close`, these are no cancellation points.
+    unsafe {
+        let file = libc::syscall(libc::SYS_openat, folder, path, libc::O_RDONLY | libc::O_CLOEXEC) as c_int;
+        let reaction = (file >= 0).then(|| of_file(file, scripts_left));
+        reaction.inspect(|_| _ = libc::syscall(libc::SYS_close, file)).flatten().or(Some(Reaction::Loads))
+    }
+}
+
+fn of_file(file: c_int, scripts_left: u32) -> Option<Reaction> {
+    let status = regular_status(file, c"".as_ptr(), libc::AT_EMPTY_PATH)?;
+    let len = usize::try_from(status.st_size).ok()?;
+    // SAFETY: a new mapping replaces nothing.
+    let at = unsafe { own_mappings::mmap(std::ptr::null_mut(), len, libc::PROT_READ, libc::MAP_PRIVATE, file, 0) };
+    // SAFETY: it has this length, and is unmapped after its last use.
+    let bytes = (at != libc::MAP_FAILED).then(|| unsafe { std::slice::from_raw_parts(at.cast::<u8>(), len) })?;
+    let reaction = match bytes {
+        [b'#', b'!', line @ ..] => of_script(&line[..line.len().min(SCRIPT_HEAD_BYTES)], scripts_left),
+        [0x7f, b'E', b'L', b'F', ..] if changes_credentials(&status) => Some(Reaction::Ignores),
+        [0x7f, b'E', b'L', b'F', ..] => of_executable(bytes),
+        _ => None,
+    };
+    own_mappings::unmap(at.cast(), len);
+    reaction
+}
+
+fn changes_credentials(status: &libc::stat) -> bool {
+    status.st_mode & libc::S_ISUID != 0 && status.st_uid != rustix::process::getuid().as_raw()
+        || status.st_mode & libc::S_ISGID != 0 && status.st_gid != rustix::process::getgid().as_raw()
+}
+
+fn of_script(head: &[u8], scripts_left: u32) -> Option<Reaction> {
+    let interpreter = head.trim_ascii_start().split(u8::is_ascii_whitespace).next()?;
+    let scripts_left = scripts_left.checked_sub(1)?;
+    scratch::with_text([interpreter].into_iter(), |path| of_path(libc::AT_FDCWD, path, scripts_left))?
+}
+
+fn of_executable(bytes: &[u8]) -> Option<Reaction> {
+    let file = ElfBytes::<NativeEndian>::minimal_parse(bytes).ok()?;
+    if file.ehdr.class != elf::file::Class::ELF64 || file.ehdr.e_machine != MACHINE {
+        return Some(Reaction::Rejects);
+    }
+    let Some(loader) = file.segments()?.iter().find(|segment| segment.p_type == PT_INTERP) else {
+        return Some(Reaction::Ignores);
+    };
+    let is_for_glibc = file.segment_data(&loader).ok()?.windows(8).any(|part| part == b"ld-linux");
+    let is_sanitized = || file.find_common_data().ok().and_then(|tables| has_sanitizer(&tables)) == Some(true);
+    Some(if is_for_glibc && !is_sanitized() { Reaction::Loads } else { Reaction::Rejects })
+}
+
+/// A sanitizer is a library that it needs, or is linked in and then replaces `malloc`.
+fn has_sanitizer(tables: &CommonElfData<'_, NativeEndian>) -> Option<bool> {
+    let (symbols, names) = (tables.dynsyms.as_ref()?, tables.dynsyms_strs.as_ref()?);
+    let name_at = |offset: u64| names.get_raw(offset as usize).unwrap_or_default();
+    let mut needed = tables.dynamic.as_ref()?.iter().filter(|entry| entry.d_tag == DT_NEEDED);
+    if needed.any(|entry| is_sanitizer(name_at(entry.d_val()))) {
+        return Some(true);
+    }
+    tables.gnu_hash.as_ref()?.find(b"malloc", symbols, names).ok()??;
+    Some(symbols.iter().any(|symbol| name_at(symbol.st_name.into()).starts_with(b"__sanitizer_")))
+}
