@@ -4,12 +4,12 @@
 //! |---|---|---|
 //! | a pipe, a stream socket or a device | in the stub, piece by piece, so that a signal can interrupt it | [`streams`] |
 //! | a regular file | in the handler, so that none can, while [`file_queue`] holds other threads back | [`regular_files`] |
-//! | a file in append mode | as one call, from a copy of the buffer on disk | [`appends`] |
+//! | a file in append mode | as one call, from a copy of the buffer on disk | [`from_copy`] |
 //!
 //! Decision 36 has the reasons.
 
-mod appends;
 pub mod file_queue;
+mod from_copy;
 mod regular_files;
 pub mod streams;
 mod transfer;

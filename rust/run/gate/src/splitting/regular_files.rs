@@ -4,8 +4,8 @@ use std::ffi::c_int;
 
 use libc::{RWF_APPEND, RWF_DSYNC, RWF_HIPRI, RWF_NOWAIT, RWF_SYNC};
 
-use super::appends;
 use super::file_queue::{self, Access};
+use super::from_copy;
 use super::transfer::{Form, PIECE_BYTES, Transfer};
 use crate::assembly::system_call;
 use crate::files::{self, File};
@@ -26,7 +26,7 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, fil
     }
     let _turn = file_queue::enter_split(thread, Access::to(file, transfer));
     if !transfer.reads && (flags & libc::O_APPEND != 0 || transfer.flags & RWF_APPEND != 0) {
-        return appends::perform(thread, memory, transfer, total);
+        return from_copy::perform(thread, memory, transfer, total);
     }
     let Some((offset, len)) = reserve(transfer, total, is_direct) else {
         return Some(perform_pieces(thread, memory, transfer, total));
