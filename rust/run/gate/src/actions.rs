@@ -108,6 +108,14 @@ impl Actions {
         });
     }
 
+    /// Gives the kernel the program's own actions again.
+    pub fn restore(&self) {
+        self.locked(|actions| {
+            let is_replaced = |(signal, action): &(c_int, &Action)| action.is_handler() || bit(*signal) & RESERVED != 0;
+            (1..).zip(&*actions).filter(is_replaced).for_each(|(signal, action)| _ = action.install_directly(signal));
+        });
+    }
+
     /// Does to the table what `CLONE_CLEAR_SIGHAND` has done in the kernel.
     pub fn clear_handlers(&self) {
         self.locked(|actions| {

@@ -1,12 +1,12 @@
 //! The course of a system call: pin its memory, send the thread to the stub, and finish where the stub cannot.
 
-use std::ffi::c_long;
+use std::ffi::c_int;
 use std::sync::atomic::Ordering;
 
 use libc::{REG_RAX, REG_RCX, REG_RIP};
 use weft_sys::call_pins;
 
-use crate::assembly::{self, SYSCALL_BYTES};
+use crate::assembly::{self, SYSCALL_BYTES, system_call};
 use crate::buffers::Walk;
 use crate::delivery::Visit;
 use crate::files::{self, Kind};
@@ -15,13 +15,23 @@ use crate::hooks::{self, Unknown};
 use crate::program_memory::{BAD_ADDRESS, Lasting, paged_part};
 use crate::refusals;
 use crate::splitting::file_queue::{self, Access};
-use crate::splitting::{self, Course, Form, PIECE_BYTES, Transfer, streams};
+use crate::splitting::{self, Course, Form, PIECE_BYTES, Transfer, sharing, streams};
 use crate::thread::Thread;
 
 const RSEQ_FLAG_UNREGISTER: u64 = 1;
+const ARCH_SET_FS: u64 = 0x1002;
+/// The advice that drops content, now or in a child. The last two set what a fork wipes.
+const ADVICE_FOR_HOOK: [c_int; 5] =
+    [libc::MADV_DONTNEED, libc::MADV_DONTNEED_LOCKED, libc::MADV_FREE, libc::MADV_WIPEONFORK, libc::MADV_KEEPONFORK];
 
 /// Makes or emulates a call in the handler, and returns its result, if it has one.
 type Perform = fn(&mut Visit<'_>, &Call) -> Option<i64>;
+
+fn change_mappings(_: &mut Visit<'_>, call: &Call) -> Option<i64> {
+    let may_wipe = call.number == libc::SYS_madvise && ADVICE_FOR_HOOK[3..].contains(&(call.arguments[2] as c_int));
+    // SAFETY: it is the program's call.
+    Some((hooks::get().change_mappings)(may_wipe, &|| unsafe { system_call(call.number, call.arguments) }))
+}
 
 impl Visit<'_> {
     /// The program has tried to make a system call.
@@ -33,7 +43,8 @@ impl Visit<'_> {
         thread.has_own_mask.set(false);
         thread.own_mask.store(0, Ordering::Relaxed);
         thread.progress.take();
-        let Some(perform) = Self::in_handler(call.number) else {
+        let Some(perform) = self.in_handler(&call) else {
+            thread.opens_in.set(sharing::note_call(&call));
             match splitting::begin(thread, &self.memory) {
                 Course::Done(result) => return self.return_to_program(result),
                 Course::Pieces(progress) => thread.progress.set(progress),
@@ -52,8 +63,10 @@ impl Visit<'_> {
     }
 
     /// The function for a call that does not go to the stub.
-    fn in_handler(number: c_long) -> Option<Perform> {
-        Some(match number {
+    fn in_handler(&self, call: &Call) -> Option<Perform> {
+        let [first, _, third, ..] = call.arguments;
+        let has_hooks = || call_pins::is_watching() && self.thread.has_thread_data.get();
+        Some(match call.number {
             libc::SYS_rt_sigaction => |visit, call| Some(visit.change_action(call.arguments).err().unwrap_or(0)),
             libc::SYS_rt_sigprocmask => |visit, call| Some(visit.change_mask(call.arguments).err().unwrap_or(0)),
             libc::SYS_sigaltstack => |visit, call| Some(visit.change_stack(call.arguments).err().unwrap_or(0)),
@@ -65,8 +78,31 @@ impl Visit<'_> {
                 |visit, call| Some(visit.start_child(call))
             }
             libc::SYS_exit => |visit, call| visit.end_thread(call),
+            libc::SYS_mprotect | libc::SYS_pkey_mprotect if has_hooks() => change_mappings,
+            libc::SYS_madvise if ADVICE_FOR_HOOK.contains(&(third as c_int)) && has_hooks() => change_mappings,
+            libc::SYS_ptrace if first == u64::from(libc::PTRACE_TRACEME) => {
+                |visit, call| Some(visit.become_traced(call))
+            }
             _ => return None,
         })
+    }
+
+    /// Takes the thread out of the gate. It would stop at each SIGSYS, although its tracer may be suspended in `vfork`.
+    fn become_traced(&mut self, call: &Call) -> i64 {
+        let (thread, context) = (self.thread, &mut self.frame.context);
+        // SAFETY: it is the program's call, which takes no pointer.
+        let result = refusals::buffers_of(call)
+            .map_or_else(|error| -i64::from(error), |_| unsafe { system_call(call.number, call.arguments) });
+        if result == 0 {
+            if !Thread::running()
+                .any(|other| !std::ptr::eq(other, thread) && std::ptr::eq(other.actions(), thread.actions()))
+            {
+                thread.actions().restore();
+            }
+            (context.stack, context.mask) = (thread.signal_stack.get(), thread.shown_mask(context.mask));
+            thread.end_dispatch();
+        }
+        result
     }
 
     /// Pins the memory of the call, or of its next piece, and has the stub make it.
@@ -122,13 +158,14 @@ impl Visit<'_> {
         let [at, len, ..] = call.arguments;
         match call.number {
             libc::SYS_set_tid_address => self.memory.keep(&self.thread.stub.pins, Lasting::ThreadId, at, 4),
+            libc::SYS_arch_prctl if at == ARCH_SET_FS => self.thread.has_thread_data.set(false),
             libc::SYS_rseq => self.memory.pin(&self.thread.stub.pins, at, u64::from(len as u32), false),
             libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat if call_pins::is_watching() => {
                 Thread::running_ids().for_each(|id| self.pin_robust_mutexes(id));
             }
             _ => {}
         }
-        call.number == libc::SYS_rseq
+        call.number == libc::SYS_rseq || self.thread.opens_in.get() != 0
     }
 
     fn finish_later_access(&self, call: &Call, result: i64) {
@@ -146,7 +183,13 @@ impl Visit<'_> {
             refusals::report_fault(&call, &self.memory);
         }
         self.finish_later_access(&call, result);
+        sharing::note_opened(result, self.thread.opens_in.get());
         self.thread.stub.pins.release();
+        if self.thread.progress.get().is_waiting && result >= 0 {
+            self.thread.progress.set(splitting::resume(self.thread, &self.memory));
+            self.send_to_stub();
+            return self.frame.context.get(REG_RIP) != assembly::stub().start;
+        }
         match streams::count(self.thread, &self.memory, result) {
             Some(result) => self.return_to_program(result),
             None => self.send_to_stub(),

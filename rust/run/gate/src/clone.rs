@@ -12,6 +12,7 @@ use crate::frame::{Call, Frame};
 use crate::hooks::{self, Unknown};
 use crate::program_memory::{Lasting, PAGE};
 use crate::refusals;
+use crate::splitting::sharing;
 use crate::thread::Thread;
 
 const CLONE_CLEAR_SIGHAND: u64 = 1 << 32;
@@ -60,7 +61,10 @@ impl Visit<'_> {
         let chosen_bytes = request.chosen_ids.min(CHOSEN_IDS_MAX) * ID_BYTES;
         self.memory.pin(&self.thread.stub.pins, request.chosen_ids_at, chosen_bytes, false);
         hooks::get().before_call.inspect(|hook| hook(call.number));
+        let shares_files = !request.has(CLONE_THREAD) || !request.has(libc::CLONE_FILES);
+        shares_files.then(sharing::share_all);
         let result = if request.has(CLONE_VM) { self.share_memory(call, &request) } else { self.fork(call, &request) };
+        shares_files.then(sharing::share_all);
         self.thread.stub.pins.release();
         result
     }
@@ -107,6 +111,7 @@ impl Visit<'_> {
         };
         if result == 0 {
             self.thread.become_only();
+            self.thread.has_thread_data.set(self.thread.has_thread_data.get() && !request.has(libc::CLONE_SETTLS));
             // Nobody serves the child's memory yet. This touches only the page that the parent has pinned.
             self.keep_id(self.thread, request);
             enter(self.thread, self.thread.enable_dispatch(), request.flags);
@@ -118,6 +123,11 @@ impl Visit<'_> {
     fn share_memory(&mut self, call: &Call, request: &Request) -> i64 {
         let Some(child) = Thread::take() else { return -i64::from(libc::ENOMEM) };
         self.keep_id(child, request);
+        // Only the C library's threads have all of these flags. The parent of a `vfork` does not run meanwhile.
+        let is_pthread =
+            [libc::CLONE_SETTLS, CLONE_PARENT_SETTID, CLONE_CHILD_CLEARTID].into_iter().all(|it| request.has(it));
+        let borrows = request.has(CLONE_VFORK) && !request.has(libc::CLONE_SETTLS) && self.thread.has_thread_data.get();
+        child.has_thread_data.set(is_pthread || borrows);
         child.inherit_actions(self.thread, request.has(CLONE_SIGHAND));
         child.set_mask(self.thread.shown_mask(self.frame.context.mask));
         if request.has(CLONE_THREAD) {

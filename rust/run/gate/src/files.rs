@@ -80,16 +80,23 @@ fn kind_by(mode: libc::mode_t, device: libc::dev_t) -> Kind {
     }
 }
 
+fn socket_option(file: c_int, name: c_int) -> c_int {
+    let (mut value, mut len) = (0 as c_int, size_of::<c_int>() as u32);
+    let arguments = [file as u64, libc::SOL_SOCKET as u64, name as u64, &raw mut value as u64, &raw mut len as u64];
+    // SAFETY: the value and its length are live.
+    unsafe { system_call(libc::SYS_getsockopt, arguments) };
+    value
+}
+
 pub fn is_stream_socket(file: c_int) -> bool {
-    let option = |name: c_int| {
-        let (mut value, mut len) = (0 as c_int, size_of::<c_int>() as u32);
-        let arguments = [file as u64, libc::SOL_SOCKET as u64, name as u64, &raw mut value as u64, &raw mut len as u64];
-        // SAFETY: the value and its length are live.
-        unsafe { system_call(libc::SYS_getsockopt, arguments) };
-        value
-    };
     // SCTP keeps the boundaries of messages in its streams.
-    option(libc::SO_TYPE) == libc::SOCK_STREAM && option(libc::SO_PROTOCOL) != libc::IPPROTO_SCTP
+    socket_option(file, libc::SO_TYPE) == libc::SOCK_STREAM
+        && socket_option(file, libc::SO_PROTOCOL) != libc::IPPROTO_SCTP
+}
+
+/// Whether `MSG_PEEK` leaves a socket as it is.
+pub fn can_peek(file: c_int) -> bool {
+    matches!(socket_option(file, libc::SO_DOMAIN), libc::AF_UNIX | libc::AF_INET | libc::AF_INET6)
 }
 
 pub fn length(file: c_int) -> u64 {

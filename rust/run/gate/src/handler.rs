@@ -39,6 +39,7 @@ pub fn arm(hooks: Hooks) -> io::Result<()> {
     // SAFETY: the stack is a live value.
     unsafe { system_call(libc::SYS_sigaltstack, [0, &raw mut stack as u64]) };
     thread.signal_stack.set(stack);
+    thread.has_thread_data.set(true);
     thread.lead();
     if let Err(error) = thread.attach() {
         change_mask(SIG_SETMASK, mask);

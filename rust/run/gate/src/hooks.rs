@@ -28,6 +28,11 @@ pub struct Hooks {
     pub end_paging: fn(Unknown),
     /// Must make a fork with its second argument, and return the result on both sides. With the first, it can end paging.
     pub fork: fn(&dyn Fn(), &dyn Fn() -> i64) -> i64,
+    /// Must make an `mprotect` or `madvise` with its second argument, and return the result. The first tells whether that changes
+    /// what a fork wipes.
+    pub change_mappings: fn(bool, &dyn Fn() -> i64) -> i64,
+    /// Whether a call that would be refused ends paging instead, where that makes it work.
+    pub avoids_refusals: bool,
     /// For tests: called with the number of each call once its memory is pinned.
     pub before_call: Option<fn(c_long)>,
 }

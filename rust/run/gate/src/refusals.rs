@@ -29,11 +29,15 @@ static IS_RESIDENT: AtomicBool = AtomicBool::new(false);
 /// impossible, the call fails as on a kernel that lacks it.
 pub fn buffers_of(call: &Call) -> Result<&'static [Buffer], c_int> {
     let file = call.arguments[0] as c_int;
+    // The other two would take from the gate what it needs.
+    let avoids_refusal = hooks::get().avoids_refusals && !matches!(call.number, libc::SYS_prctl | libc::SYS_arch_prctl);
     let unknown = match table::find(call.number) {
         Some((_, Entry::Uses(buffers))) => return Ok(buffers),
+        Some((name, Entry::Refused(_))) if avoids_refusal => Unknown::Call(call.number, Some(name)),
         Some((name, Entry::Refused(error))) => return Err(refuse(call, name, error)),
         Some((name, Entry::ByCommand(find))) => match find(&call.arguments) {
             Ok(buffers) => return Ok(buffers),
+            Err(Obstacle::Refused(_)) if avoids_refusal => Unknown::Call(call.number, Some(name)),
             Err(Obstacle::Refused(error)) => return Err(refuse(call, name, error)),
             Err(Obstacle::Unknown(command)) => Unknown::Command(name, command, None),
             Err(Obstacle::UnknownForFile(command)) => Unknown::Command(name, command, Some(file)),

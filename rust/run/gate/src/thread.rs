@@ -42,6 +42,8 @@ pub struct Thread {
     /// The main thread of its process.
     leader: Cell<*const Thread>,
     pub has_children: Cell<bool>,
+    /// Whether it has the C library's thread-local data for itself, so that hooks may use that.
+    pub has_thread_data: Cell<bool>,
     pub signal_stack: Cell<Stack>,
     actions: Cell<*const Actions>,
     /// Whether a signal has arrived since the handler began.
@@ -50,6 +52,8 @@ pub struct Thread {
     pub call: Cell<Call>,
     /// How far it is, if it is split.
     pub progress: Cell<Progress>,
+    /// If the call opens a file for writing, the [period](crate::splitting::sharing) in which it has begun; otherwise 0.
+    pub opens_in: Cell<u64>,
     /// The signal set that the kernel gets in place of the call's, followed by the last argument of `pselect6`.
     pub signal_set: Cell<[u64; 3]>,
     /// The signals that the latest call has blocked while it waited. With `has_own_mask`, it has unblocked all others.
@@ -74,6 +78,8 @@ pub struct Progress {
     pub done: u64,
     pub piece_bytes: u64,
     pub file: File,
+    /// Whether it waits for the first byte, and has no piece yet.
+    pub is_waiting: bool,
 }
 
 impl Progress {
@@ -166,13 +172,19 @@ impl Thread {
     /// Undoes that. The caller is not in the handler.
     pub fn detach(&self) {
         let none = Stack { flags: libc::SS_DISABLE as u32, ..Stack::default() };
+        self.end_dispatch();
         // SAFETY: the stack is a live value.
+        unsafe { system_call(libc::SYS_sigaltstack, [&raw const none as u64]) };
+        self.free();
+    }
+
+    /// Lets the calling thread's calls pass for good.
+    pub fn end_dispatch(&self) {
+        // SAFETY: these take no pointers.
         unsafe {
             system_call(libc::SYS_prctl, [PR_SET_SYSCALL_USER_DISPATCH, 0]);
-            system_call(libc::SYS_sigaltstack, [&raw const none as u64]);
             system_call(libc::SYS_arch_prctl, [ARCH_SET_GS, 0]);
         }
-        self.free();
     }
 
     /// Lets the thread's calls pass, or has them dispatched again.
@@ -222,9 +234,13 @@ impl Thread {
         self.id.load(Ordering::Relaxed)
     }
 
-    /// The ids of all threads in the gate that share this address space.
+    /// All threads in the gate that share this address space.
+    pub fn running() -> impl Iterator<Item = &'static Self> {
+        all().filter(|thread| thread.state.load(Ordering::Acquire) == IN_USE)
+    }
+
     pub fn running_ids() -> impl Iterator<Item = i64> {
-        all().filter(|thread| thread.state.load(Ordering::Acquire) == IN_USE).map(Self::id)
+        Self::running().map(Self::id)
     }
 
     pub fn leader(&self) -> &'static Self {

@@ -113,6 +113,8 @@ impl Counts {
 pub struct AddressSpace {
     /// The pages that are registered with its userfaultfd.
     pub registered: RangeSet<u64>,
+    /// The pages that cannot be written or evicted. Those without content get the zero page, which takes no memory.
+    pub read_only: RangeSet<u64>,
     /// Whether nothing can evict its pages now: it is stopped, or has no agent.
     pub is_unresponsive: bool,
     /// How many writable pages it may map while the job is not paged.
@@ -143,6 +145,14 @@ impl AddressSpace {
         let chosen = blocks.map(move |(&block, state)| Pages { block, bits: choose(state) });
         let inside = chosen.take_while(move |pages| pages.page(0) < range.end).map(move |pages| pages.within(&range));
         inside.filter(|pages| pages.bits != 0)
+    }
+
+    /// The read-only pages without content from `page` on, up to `count_max`; `None` if it is not one.
+    pub fn empty_read_only(&self, page: u64, count_max: u64) -> Option<Range<u64>> {
+        let end = self.read_only.get(&page)?.end.min(page + count_max);
+        let used = self.select(page..end, |block| block.resident | block.stored).next();
+        Some(page..used.map_or(end, |pages| pages.page(pages.bits.trailing_zeros() as usize)))
+            .filter(|it| !it.is_empty())
     }
 
     /// The pages of a block that have a read in flight.

@@ -17,13 +17,14 @@ use weft_sys::{loaded_objects, memory_left_for_others};
 
 use crate::job::state::{Access, Phase, Process, STATE, job};
 use crate::runtime::barrier::Barrier;
-use crate::runtime::{obstacles, threads};
+use crate::runtime::{obstacles, threads, variables};
 use crate::{gate_stress, set_errno};
 
 /// The buffers of one process's calls may pin this part of the job's limit.
 const PINNABLE_PART: u64 = 32;
 /// With these, the C library starts threads past `pthread_create`.
 const THREAD_STARTERS: [&[u8]; 6] = [b"clone", b"timer_create", b"mq_notify", b"getaddrinfo_a", b"aio_", b"lio_listio"];
+const DEBUGGERS: [&[u8]; 3] = [b"gdb", b"lldb", b"dlv"];
 const REMEDY: &str = "ask an administrator for `sysctl vm.unprivileged_userfaultfd=1`";
 /// A program may repeat a refused call for each of its files.
 const REPORTED_REFUSALS_MAX: u64 = 5;
@@ -78,6 +79,9 @@ fn arm_only_thread() -> Result<(), String> {
         Ok(_) => return Err("it has a thread whose system calls cannot be intercepted".to_owned()),
         Err(error) => return Err(format!("it cannot read /proc/self/task ({error})")),
     }
+    if is_debugged() {
+        return Err("it runs in a debugger, which would stop at each intercepted system call".to_owned());
+    }
     if IoRings::open().are_in_use() {
         return Err("it uses io_uring, whose buffers cannot be pinned".to_owned());
     }
@@ -90,6 +94,8 @@ fn arm_only_thread() -> Result<(), String> {
         can_end_paging: |unknown| as_hook(|| can_end_paging(&describe(unknown))),
         end_paging: |unknown| as_hook(|| end_paging(&describe(unknown))),
         fork: intercept_fork,
+        change_mappings: intercept_change,
+        avoids_refusals: !variables::carried().is_empty(),
         before_call: gate_stress::begin(),
     })
     .map_err(|error| format!("its system calls cannot be intercepted ({error})"))?;
@@ -116,6 +122,22 @@ fn intercept_fork(end_paging: &dyn Fn(), fork: &dyn Fn() -> i64) -> i64 {
         unsafe { STATE.barrier.forget_other_threads() };
     }
     result
+}
+
+/// A raw `mprotect` or `madvise` waits for evictions and forks, as the C library's does.
+fn intercept_change(may_wipe: bool, call: &dyn Fn() -> i64) -> i64 {
+    let access = (!Barrier::is_held() && !threads::is_ours()).then(Access::shared).flatten();
+    STATE.may_have_raw_advice.fetch_or(may_wipe && access.is_some(), Ordering::Relaxed);
+    call()
+}
+
+/// A debugger stops at each SIGSYS, and cannot read evicted pages.
+fn is_debugged() -> bool {
+    let status = std::fs::read("/proc/self/status").unwrap_or_default();
+    let tracer =
+        String::from_utf8_lossy(&status).lines().find_map(|it| it.strip_prefix("TracerPid:")?.trim().parse().ok());
+    let name = tracer.filter(|tracer: &u32| *tracer != 0).and_then(|it| std::fs::read(format!("/proc/{it}/comm")).ok());
+    name.is_some_and(|name| DEBUGGERS.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 fn refused(call: &str, error: c_int) {

@@ -3,7 +3,7 @@
 //! All are looked up before the program's own code. `dlsym` takes the loader's lock, which another thread may hold while it waits
 //! for the caller. It is also unsafe in a signal handler, and clears the error that `dlerror` would return.
 
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_ulong, c_void};
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
@@ -42,6 +42,7 @@ functions! {
     FEXECVE c"fexecve": unsafe extern "C" fn(c_int, Texts, Texts) -> c_int;
     FORK c"fork": extern "C" fn() -> pid_t;
     FORKPTY c"forkpty": unsafe extern "C" fn(*mut c_int, *mut c_char, *const termios, *const winsize) -> pid_t;
+    IOCTL c"ioctl": unsafe extern "C" fn(c_int, c_ulong, *mut c_void) -> c_int;
     MALLOC_USABLE_SIZE c"malloc_usable_size": unsafe extern "C" fn(*mut c_void) -> size_t;
     NEWLOCALE c"newlocale": unsafe extern "C" fn(c_int, *const c_char, locale_t) -> locale_t;
     POPEN c"popen": unsafe extern "C-unwind" fn(*const c_char, *const c_char) -> *mut libc::FILE;

@@ -9,13 +9,17 @@ use weft_run_protocol::Request;
 
 use crate::job::mappings::Flags;
 use crate::job::state::{Phase, Process, STATE};
-use crate::runtime::own_mappings;
+use crate::runtime::own_mappings::{self, Zone};
 use crate::{agent, gate};
 
 /// A process joins the job above this size. Shells and small tools stay below, and get neither a thread nor the gate.
 const JOINS_ABOVE_BYTES: u64 = 8 << 20;
 /// It reserves this part more than it has mapped, so that it rarely asks.
 const SPARE_PART: u64 = 16;
+/// Memory may compress so well that one allocation can be this many times the job's limits.
+const COMPRESSION_MAX: u64 = 4;
+/// The pager is not told of smaller read-only ranges. Compilers that run code keep changing those.
+const READ_ONLY_BYTES_MIN: u64 = 256 << 10;
 
 /// Whether the process has reached that size before this library has started.
 pub static HAS_GROWN_EARLY: AtomicBool = AtomicBool::new(false);
@@ -37,9 +41,49 @@ fn record(process: &mut Process, range: Range<u64>, flags: Flags, is_empty: bool
     }
     if let Some(job) = STATE.job.get().filter(|_| process.is_paged() && !range.is_empty()) {
         job.call(Request::Register { start: range.start, end: range.end, is_empty });
+        if flags.is_read_only {
+            process.tell_protection(&range, true);
+        }
         process.advise_forks(range, libc::MADV_DONTFORK);
     }
     note_size(process);
+}
+
+/// Whether an allocation may succeed. The kernel judges the part that the job's own memory cannot hold.
+pub fn may_hold(len: usize) -> bool {
+    let Some(job) = STATE.job.get() else { return true };
+    let own_bytes = COMPRESSION_MAX.saturating_mul(job.local_bytes.saturating_add(job.remote_bytes));
+    len as u64 <= own_bytes || own_mappings::may_commit(len - own_bytes as usize)
+}
+
+/// Called before `mprotect`.
+pub fn make_writable(process: &mut Process, range: Range<u64>) {
+    let read_only = process.mappings.within(range.clone()).filter(|(_, flags)| flags.is_read_only);
+    read_only.for_each(|(part, _)| process.tell_protection(&part, false));
+    process.mappings.change(range, |flags| Flags { may_have_content: true, is_read_only: false, ..flags });
+    note_size(process);
+}
+
+/// Called after `mprotect`.
+pub fn make_read_only(process: &mut Process, range: Range<u64>) {
+    if range.end - range.start >= READ_ONLY_BYTES_MIN {
+        process.mappings.change(range.clone(), |flags| Flags { is_read_only: true, ..flags });
+        process.mappings.within(range).for_each(|(part, _)| process.tell_protection(&part, true));
+    }
+}
+
+/// Called when the mappings in a range change. Returns whether it is in the heap, whose blocks `free` must then check.
+pub fn note_alteration(range: &Range<u64>) -> bool {
+    let is_heap = Zone::Heap.addresses().contains(&(range.start as usize));
+    STATE.has_altered_heap.fetch_or(is_heap, Ordering::Relaxed);
+    is_heap
+}
+
+/// The same, for a change that no other flag records.
+pub fn alter(process: &mut Process, range: Range<u64>) {
+    if note_alteration(&range) {
+        process.mappings.change(range, |flags| Flags { is_altered: true, ..flags });
+    }
 }
 
 /// Called after the mappings have grown or shrunk.

@@ -1,7 +1,8 @@
-//! Appends a buffer that cannot be resident, in one call.
+//! Writes a buffer that cannot be resident, in one call.
 //!
-//! Any process may append between two pieces, and no call reserves room at the end of a file. So the buffer is copied to a temporary
-//! file, and written from a mapping of that, which the kernel pages itself.
+//! Any process may append between two pieces, or write at a position that it shares. Reserving the range would leave zeros there until
+//! the write is over, and for ever if it is killed. So the buffer is copied to a temporary file,
+//! and written from a mapping of that, which the kernel pages itself.
 
 use std::ffi::{CStr, c_int};
 use std::io::Write;
@@ -20,7 +21,7 @@ const DESCRIPTORS_MIN: [u64; 2] = [900, 20];
 
 /// Returns the call's result; `None` if no disk has room for the copy.
 pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, total: u64) -> Option<i64> {
-    // The limit applies to the copy too, and the kernel would append no more.
+    // The limit applies to the copy too, and the kernel would write no more.
     let total = total.min(files::size_limit());
     if total <= PIECE_BYTES {
         return Some(transfer.perform_piece(thread, memory, 0, PIECE_BYTES));
@@ -30,7 +31,7 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, tot
         let copy = TemporaryFile::create(folder, thread.id()).filter(|copy| copy.has_room(2 * total))?;
         match copy.fill(thread, memory, transfer, total)? {
             0 => Some(BAD_ADDRESS),
-            len => copy.append(transfer, len),
+            len => copy.write_whole(transfer, len),
         }
     })
 }
@@ -69,7 +70,7 @@ impl TemporaryFile {
             }
         };
         // NFS and Lustre lack `O_TMPFILE`.
-        open(format_args!(""), O_TMPFILE).or_else(|| open(format_args!(".weft-append-{unique}"), O_CREAT))
+        open(format_args!(""), O_TMPFILE).or_else(|| open(format_args!(".weft-write-{unique}"), O_CREAT))
     }
 
     /// Whether it is on a disk with so many free bytes.
@@ -96,7 +97,7 @@ impl TemporaryFile {
         Some(done)
     }
 
-    fn append(&self, transfer: &Transfer, len: u64) -> Option<i64> {
+    fn write_whole(&self, transfer: &Transfer, len: u64) -> Option<i64> {
         let mapping = [0, len, libc::PROT_READ as u64, libc::MAP_SHARED as u64, self.0 as u64, 0];
         // SAFETY: a new mapping replaces nothing, and only the program's call reads it.
         unsafe {

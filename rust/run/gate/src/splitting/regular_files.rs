@@ -5,8 +5,8 @@ use std::ffi::c_int;
 use libc::{RWF_APPEND, RWF_DSYNC, RWF_HIPRI, RWF_NOWAIT, RWF_SYNC};
 
 use super::file_queue::{self, Access};
-use super::from_copy;
 use super::transfer::{Form, PIECE_BYTES, Transfer};
+use super::{from_copy, sharing};
 use crate::assembly::system_call;
 use crate::files::{self, File};
 use crate::program_memory::ProgramMemory;
@@ -25,7 +25,9 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, fil
         return None;
     }
     let _turn = file_queue::enter_split(thread, Access::to(file, transfer));
-    if !transfer.reads && (flags & libc::O_APPEND != 0 || transfer.flags & RWF_APPEND != 0) {
+    let appends = flags & libc::O_APPEND != 0 || transfer.flags & RWF_APPEND != 0;
+    let may_share_position = transfer.form == Form::AtPosition && !sharing::is_private(transfer.file);
+    if !transfer.reads && (appends || may_share_position) {
         return from_copy::perform(thread, memory, transfer, total);
     }
     let Some((offset, len)) = reserve(transfer, total, is_direct) else {
@@ -34,14 +36,14 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, fil
     let mut reserved = *transfer;
     reserved.form = Form::AtOffset(offset);
     let result = perform_pieces(thread, memory, &reserved, len);
-    // If another process has written after the range, returning the unused part would let later writes overwrite that.
+    // If a child that was forked meanwhile has written after the range, returning the unused part would let later writes overwrite that.
     if transfer.reads || advance(transfer.file, 0) == Some(offset + len) {
         advance(transfer.file, result.max(0) - len.cast_signed());
     }
     Some(result)
 }
 
-/// Advances the file's position past the whole transfer in one step, because other processes may share it. Returns the offset and
+/// Advances the file's position past the whole transfer in one step, because other readers may share it. Returns the offset and
 /// length of that range. `None` if the call does not use the position, needs only one piece, or cannot seek.
 fn reserve(transfer: &Transfer, total: u64, is_direct: bool) -> Option<(u64, u64)> {
     if transfer.form != Form::AtPosition {

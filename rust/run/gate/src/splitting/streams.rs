@@ -13,8 +13,29 @@ use crate::thread::{Progress, Thread};
 
 const KNOWN_SOCKET_FLAGS: c_int = MSG_CMSG_CLOEXEC | MSG_DONTWAIT | MSG_MORE | MSG_NOSIGNAL | MSG_PEEK | MSG_WAITALL;
 
-/// Plans a transfer of `total` bytes. `None` if it is made whole: it `fits`, or would mean something else in pieces.
-pub fn plan(transfer: &Transfer, file: File, total: u64, fits: bool, memory: &ProgramMemory) -> Option<Progress> {
+/// A read has at least this much room for what arrives after it has begun: all that a pipe holds by default.
+const ARRIVING_BYTES_MIN: u64 = 64 << 10;
+
+fn blocks(transfer: &Transfer) -> bool {
+    transfer.flags & MSG_DONTWAIT == 0 && files::status_flags(transfer.file) & libc::O_NONBLOCK == 0
+}
+
+/// Whether it is a read that finds its socket empty. Peeking at one byte waits and fails in the same way, and pins nothing.
+pub fn would_wait(transfer: &Transfer, file: File) -> bool {
+    let is_known = match transfer.form {
+        Form::Socket(_) => transfer.flags & (MSG_PEEK | !KNOWN_SOCKET_FLAGS) == 0,
+        form => form == Form::AtPosition && transfer.flags == 0,
+    };
+    (transfer.reads && is_known && file.kind == Kind::Socket)
+        && blocks(transfer)
+        && files::queued_bytes(transfer.file) == 0
+        && files::can_peek(transfer.file)
+}
+
+/// Plans a transfer of `total` bytes. `None` if it is made whole: it fits into the thread's `share`, or would mean something else in
+/// pieces.
+pub fn plan(transfer: &Transfer, file: File, total: u64, share: u64, memory: &ProgramMemory) -> Option<Progress> {
+    let fits = total <= share;
     let is_known = match (transfer.form, file.kind) {
         (Form::Random, _) => true,
         (Form::Socket(_), Kind::Socket) => transfer.flags & !KNOWN_SOCKET_FLAGS == 0,
@@ -24,14 +45,15 @@ pub fn plan(transfer: &Transfer, file: File, total: u64, fits: bool, memory: &Pr
     if !is_known || file.kind == Kind::Socket && !files::is_stream_socket(transfer.file) {
         return None;
     }
-    let in_pieces = Progress { total, done: 0, piece_bytes: PIECE_BYTES, file };
+    let in_pieces = Progress { total, done: 0, piece_bytes: PIECE_BYTES, file, is_waiting: false };
     if !matches!(file.kind, Kind::Pipe | Kind::Socket) {
         return (!fits).then_some(in_pieces);
     }
-    let waits = transfer.flags & MSG_DONTWAIT == 0 && files::status_flags(transfer.file) & libc::O_NONBLOCK == 0;
+    let waits = blocks(transfer);
     if transfer.reads && !(waits && transfer.flags & MSG_WAITALL != 0) {
+        let arriving_bytes = if waits { share.clamp(ARRIVING_BYTES_MIN, PIECE_BYTES) } else { PIECE_BYTES };
         // It returns what has arrived. All of that must fit, because programs take a short read to mean that no more is there.
-        let total = total.min(files::queued_bytes(transfer.file) + PIECE_BYTES);
+        let total = total.min(files::queued_bytes(transfer.file) + arriving_bytes);
         return Some(Progress { total, piece_bytes: total, ..in_pieces });
     }
     // A write that does not wait takes only the start of its buffer, so fetching all of it would be wasted.
@@ -55,6 +77,10 @@ fn can_continue(transfer: &Transfer, memory: &ProgramMemory) -> bool {
 /// The call for the next piece.
 pub fn piece(transfer: &Transfer, thread: &Thread, memory: &ProgramMemory) -> Call {
     let (mut call, progress) = (thread.call.get(), thread.progress.get());
+    if progress.is_waiting {
+        let arguments = [transfer.file as u64, thread.message.as_ptr() as u64, 1, MSG_PEEK as u64, 0, 0];
+        return Call { number: libc::SYS_recvfrom, arguments };
+    }
     let vector = transfer.select(thread, memory, progress.done, progress.next_bytes());
     let message = |number, mut header: [u64; 7], flags: c_int| {
         header[2..4].copy_from_slice(&vector);

@@ -19,6 +19,7 @@ impl Job {
     pub fn fork(&mut self, parent: SpaceId) -> SpaceId {
         let child = self.add_space();
         self.space_mut(child).registered = self.space(parent).registered.clone();
+        self.space_mut(child).read_only = self.space(parent).read_only.clone();
         self.reserve(child, self.space(parent).reserved);
         for Pages { block, .. } in self.used(parent, 0..u64::MAX) {
             self.update(parent, block, |state, _| state.shared = state.resident);
@@ -66,6 +67,7 @@ impl Job {
             Event::Remove(range) => self.discard(id, range),
             Event::Unmap(range) => {
                 self.discard(id, range.clone());
+                self.space_mut(id).read_only.remove(range.clone());
                 self.space_mut(id).registered.remove(range);
             }
             Event::Remap(from, to) => self.remap(id, from, to),

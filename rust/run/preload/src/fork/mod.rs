@@ -16,15 +16,18 @@ use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use weft_run_protocol::Request;
+use weft_sys::call_pins;
 
 use crate::agent::joining::Welcome;
 use crate::agent::{self, Origin};
+use crate::job::mappings::Flags;
 use crate::job::state::{Access, Membership, Phase, Process, STATE, job};
 use crate::job::thread_count;
 use crate::next_function::{ForkHandler as Handler, REGISTER_ATFORK};
 use crate::runtime::heap_locks::{self, HeapLocks};
 use crate::runtime::threads::BlockedSignals;
-use crate::runtime::{obstacles, own_heap, own_mappings, threads};
+use crate::runtime::{kernel_maps, obstacles, own_heap, own_mappings, threads};
+use crate::tracking;
 
 /// A fork in progress.
 struct Fork {
@@ -81,8 +84,21 @@ extern "C" fn prepare() {
     let heap = HeapLocks::take();
     deferred_signals::begin();
     let (signals, access) = (BlockedSignals::new(), Access::exclusive());
+    access.iter().for_each(|access| access.process(find_wiped_mappings));
     let announcement = access.as_ref().and_then(|access| access.process(announce));
     FORK.set(Some(ManuallyDrop::new(Fork { heap, signals, announcement, access })));
+}
+
+/// The kernel does not report which evicted pages a fork wipes.
+fn find_wiped_mappings(process: &mut Process) {
+    if process.phase == Phase::Evicted && STATE.may_have_raw_advice.swap(!call_pins::are_in_use(), Ordering::Relaxed) {
+        for (range, is_wiped) in kernel_maps::with_wiping() {
+            if process.mappings.within(range.clone()).any(|(_, flags)| flags.is_wiped != is_wiped) {
+                tracking::note_alteration(&range);
+                process.mappings.change(range, |flags| Flags { is_wiped, ..flags });
+            }
+        }
+    }
 }
 
 fn announce(process: &mut Process) -> Option<io::Result<Welcome>> {

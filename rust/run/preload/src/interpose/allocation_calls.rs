@@ -11,7 +11,7 @@ use libc::size_t;
 use tikv_jemalloc_sys as jemalloc;
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::interpose::program_heap;
+use crate::interpose::{altered_blocks, program_heap};
 use crate::next_function::MALLOC_USABLE_SIZE;
 use crate::runtime::other_allocator::{self, Allocator};
 use crate::runtime::{heap_locks, own_heap, threads};
@@ -103,15 +103,32 @@ unsafe extern "C" fn realloc(at: *mut c_void, size: size_t) -> *mut c_void {
     let moved = unsafe {
         match Heap::of(at) {
             Heap::Own => own_heap::reallocate(at.cast(), size).cast(),
-            Heap::Program if program_heap::before_free(at) => in_heap(|| jemalloc::realloc(at, size)),
-            // It has gaps, which can neither be copied nor used again.
-            Heap::Program if size <= jemalloc::malloc_usable_size(at) => at,
-            Heap::Program => null_mut(),
+            Heap::Program if altered_blocks::find(at).is_none() => in_heap(|| jemalloc::realloc(at, size)),
+            Heap::Program => reallocate_altered(at, size),
             Heap::Other(other) => (other.realloc)(at, size),
             Heap::CLibrary => __libc_realloc(at, size),
         }
     };
     if size == 0 { moved } else { or_no_memory(moved) }
+}
+
+/// jemalloc would put pages of an [altered block](altered_blocks) to other uses, so that is only freed whole.
+unsafe fn reallocate_altered(at: *mut c_void, size: size_t) -> *mut c_void {
+    // SAFETY: the caller's promise, as for `realloc`.
+    unsafe {
+        let len = jemalloc::malloc_usable_size(at);
+        if (1..=len).contains(&size) {
+            return at;
+        }
+        let moved = if size == 0 { null_mut() } else { malloc(size) };
+        if !moved.is_null() {
+            moved.copy_from_nonoverlapping(at, len);
+        }
+        if size == 0 || !moved.is_null() {
+            free(at);
+        }
+        moved
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -134,7 +151,7 @@ unsafe extern "C" fn free(at: *mut c_void) {
         match Heap::of(at) {
             Heap::Own => own_heap::free(at.cast()),
             Heap::Program => {
-                if program_heap::before_free(at) {
+                if altered_blocks::find(at).is_none_or(|pages| altered_blocks::renew(&pages)) {
                     heap_locks::inside(|| jemalloc::free(at));
                 }
             }

@@ -6,18 +6,15 @@
 
 use std::ffi::{c_int, c_void};
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
-use libc::{
-    MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, MREMAP_DONTUNMAP, MREMAP_FIXED, PROT_WRITE, off_t, size_t,
-};
+use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, PROT_WRITE, off_t, size_t};
 use weft_sys::memory::PAGE_BYTES;
 
 use crate::job::mappings::Flags;
-use crate::job::state::{Access, STATE};
+use crate::job::state::Access;
 use crate::next_function::BRK;
 use crate::runtime::releasing_calls::functions;
-use crate::runtime::{obstacles, own_mappings, threads};
+use crate::runtime::{own_mappings, threads};
 use crate::{start, tracking};
 
 /// A mapping is paged if it has the first two of these flags, and none of the others.
@@ -37,7 +34,7 @@ unsafe extern "C" {
 }
 
 /// `None` where a call goes straight to the kernel.
-fn access(acquire: fn() -> Option<Access>) -> Option<Access> {
+pub fn access(acquire: fn() -> Option<Access>) -> Option<Access> {
     (!threads::is_ours()).then(acquire).flatten()
 }
 
@@ -50,6 +47,7 @@ pub fn pages_at(at: *const c_void, len: usize) -> Range<u64> {
 /// Makes a call that unmaps a range unless it returns `failure`. The range is forgotten first, because another thread may map
 /// something there as soon as it is free. Also returns whether any of it was known.
 fn unmapping<T: PartialEq>(access: &Access, range: Range<u64>, failure: T, call: impl FnOnce() -> T) -> (T, bool) {
+    tracking::note_alteration(&range);
     let parts = access.process(|process| process.mappings.remove(range));
     let (result, was_known) = (call(), !parts.is_empty());
     if result == failure {
@@ -85,7 +83,11 @@ unsafe extern "C" fn mmap64(
     unsafe { map(at, len, protection, flags, file, offset) }
 }
 
-unsafe fn map(
+/// As `mmap`.
+///
+/// # Safety
+/// As in C.
+pub unsafe fn map(
     at: *mut c_void,
     len: size_t,
     protection: c_int,
@@ -101,7 +103,8 @@ unsafe fn map(
         (flags & KIND == MAP_PRIVATE | MAP_ANONYMOUS && !is_read_only, flags & MAP_FIXED != 0);
     let Some(access) = (is_pageable || is_fixed).then(|| access(Access::shared)).flatten() else { return call(flags) };
     // Without `MAP_NORESERVE`, the kernel refuses more than the machine has.
-    let adjusted = if is_pageable { flags & !libc::MAP_POPULATE | libc::MAP_NORESERVE } else { flags };
+    let reserving = if protection == libc::PROT_NONE || tracking::may_hold(len) { libc::MAP_NORESERVE } else { 0 };
+    let adjusted = if is_pageable { flags & !libc::MAP_POPULATE | reserving } else { flags };
     let replaced = if is_fixed { pages_at(at, len) } else { 0..0 };
     let (mapped, was_known) = unmapping(&access, replaced, MAP_FAILED, || call(adjusted));
     if is_pageable && mapped != MAP_FAILED {
@@ -127,35 +130,6 @@ unsafe extern "C" fn munmap(at: *mut c_void, len: size_t) -> c_int {
     let (result, _) = unmapping(&access, pages_at(at, len), -1, call);
     access.process(tracking::note_size);
     result
-}
-
-/// Declared with `...` in C; the last argument counts only with `MREMAP_FIXED`.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_int, new: *mut c_void) -> *mut c_void {
-    let new = if flags & MREMAP_FIXED == 0 { std::ptr::null_mut() } else { new };
-    let access = access(Access::exclusive);
-    // Linux 5.10 reports a move that also shrinks with its old length. So that is a move, and then an unmapping.
-    let (source, kept, target) = (pages_at(at, from), pages_at(at, to), pages_at(new, to));
-    let shrinks = flags == libc::MREMAP_MAYMOVE | MREMAP_FIXED
-        && !kept.is_empty()
-        && kept.end < source.end
-        && (target.end <= source.start || source.end <= target.start);
-    // SAFETY: the caller's promise.
-    let moved = unsafe { (functions().mremap)(at, if shrinks { to } else { from }, to, flags, new) };
-    if shrinks && moved != MAP_FAILED {
-        // SAFETY: the caller has given up this part.
-        unsafe { (functions().munmap)(kept.end as *mut c_void, (source.end - kept.end) as usize) };
-    }
-    if let Some(access) = access.filter(|_| moved != MAP_FAILED) {
-        access.process(|process| {
-            let source = process.mappings.within(pages_at(at, from)).map(|(_, flags)| flags);
-            let source = source.max_by_key(|flags| flags.may_have_content);
-            process.mappings.remove(pages_at(at, if flags & MREMAP_DONTUNMAP == 0 { from } else { 0 }));
-            process.mappings.remove(pages_at(moved, to));
-            source.into_iter().for_each(|flags| tracking::add_moved(process, pages_at(moved, to), flags));
-        });
-    }
-    moved
 }
 
 #[unsafe(no_mangle)]
@@ -184,38 +158,12 @@ fn moving_break<T>(call: impl FnOnce() -> T) -> T {
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn mprotect(at: *mut c_void, len: size_t, protection: c_int) -> c_int {
-    // SAFETY: the caller's promise.
-    unsafe { pkey_mprotect(at, len, protection, -1) }
-}
-
-/// This waits for the agent too: eviction by copying must be able to write to the pages that it leaves.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn pkey_mprotect(at: *mut c_void, len: size_t, protection: c_int, key: c_int) -> c_int {
-    // As in the C library, -1 works on a kernel without keys too.
-    let number = if key == -1 { libc::SYS_mprotect } else { libc::SYS_pkey_mprotect };
-    let access = access(Access::shared);
-    if let Some(access) = access.as_ref().filter(|_| protection & PROT_WRITE != 0) {
-        access.process(|process| {
-            process.mappings.change(pages_at(at, len), |flags| Flags { may_have_content: true, ..flags });
-            tracking::note_size(process);
-        });
-    }
-    // SAFETY: the caller's promise.
-    unsafe { libc::syscall(number, at, len, protection, key) as c_int }
-}
-
-#[unsafe(no_mangle)]
 unsafe extern "C" fn madvise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     // SAFETY: the caller's promise.
     unsafe { advise(at, len, advice) }
 }
 
-/// As `madvise`.
-///
-/// # Safety
-/// As in C.
-pub unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
+unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     use libc::{MADV_DOFORK, MADV_DONTFORK, MADV_DONTNEED, MADV_FREE, MADV_KEEPONFORK, MADV_WIPEONFORK};
     // SAFETY: the caller's promise.
     let call = |advice| unsafe { (functions().madvise)(at, len, advice) };
@@ -232,13 +180,16 @@ pub unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     if result != 0 && std::io::Error::last_os_error().raw_os_error() != Some(libc::ENOMEM) {
         return result;
     }
+    if advice == MADV_GUARD_INSTALL {
+        access.process(|process| tracking::alter(process, pages_at(at, len)));
+    }
     access.process(|process| match advice {
         // The pager has forgotten these pages, so they would stay resident if the program used them again.
         MADV_FREE | MADV_GUARD_INSTALL if process.is_paged() => {
             process.mappings.within(pages_at(at, len)).for_each(|(part, _)| drop(own_mappings::span(&part).discard()));
         }
         _ if is_for_forks => {
-            STATE.has_fork_advice.store(true, Ordering::Relaxed);
+            tracking::note_alteration(&pages_at(at, len));
             process.mappings.change(pages_at(at, len), |flags| match advice {
                 MADV_DOFORK | MADV_DONTFORK => Flags { is_not_inherited: advice == MADV_DONTFORK, ..flags },
                 _ => Flags { is_wiped: advice == MADV_WIPEONFORK, ..flags },
@@ -247,28 +198,5 @@ pub unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
         }
         _ => {}
     });
-    result
-}
-
-/// Locks everything but paged memory.
-#[unsafe(no_mangle)]
-extern "C" fn mlockall(flags: c_int) -> c_int {
-    // SAFETY: locking changes no content.
-    let call = |flags: c_int| unsafe { libc::syscall(libc::SYS_mlockall, flags) } as c_int;
-    let Some((job, access)) = STATE.job.get().zip(access(Access::exclusive)) else { return call(flags) };
-    // Without this flag, the kernel would fault in all evicted pages.
-    let result = call(flags | libc::MCL_ONFAULT);
-    if result == 0 {
-        access.process(|process| {
-            process.locks_future = flags & libc::MCL_FUTURE != 0;
-            process.mappings.all().for_each(|(range, _)| own_mappings::unlock(&range));
-            own_mappings::unlock(&job.control_area.registered());
-        });
-    } else if std::io::Error::last_os_error().raw_os_error() == Some(libc::ENOMEM) {
-        obstacles::warn(
-            "mlockall(MCL_CURRENT) fails, because the address space, with that of Weft's library, exceeds RLIMIT_MEMLOCK. If the \
-             program needs it, ask an administrator for `ulimit -l unlimited`",
-        );
-    }
     result
 }

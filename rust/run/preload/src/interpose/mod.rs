@@ -1,10 +1,14 @@
 //! The C library's functions that this library replaces, except those that fork or run another program.
 
 pub mod allocation_calls;
+mod altered_blocks;
 pub mod deep_binding;
 pub mod library_search;
 pub mod locale_calls;
 pub mod mapping_calls;
 pub mod memory_file_calls;
 pub mod program_heap;
+mod protection_calls;
+mod remapping_calls;
 pub mod thread_calls;
+mod userfaultfd_calls;

@@ -11,15 +11,13 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use tikv_jemalloc_sys as jemalloc;
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::interpose::mapping_calls::{self, pages_at};
+use crate::interpose::mapping_calls::pages_at;
 use crate::job::mappings::Flags;
-use crate::job::state::{Access, STATE};
+use crate::job::state::Access;
 use crate::runtime::own_mappings::{self, Zone};
 use crate::runtime::releasing_calls;
 use crate::tracking;
 
-/// From this size on, the C library's `free` unmaps an allocation.
-const UNMAPPED_BYTES_MIN: usize = 128 << 10;
 const READ_WRITE: c_int = libc::PROT_READ | libc::PROT_WRITE;
 /// Most arenas: threads that allocate at the same time rarely wait for each other with so many.
 const ARENAS_MAX: usize = 8;
@@ -70,7 +68,7 @@ unsafe extern "C" fn take_extent(
     is_committed: *mut bool,
     _: c_uint,
 ) -> *mut c_void {
-    if !at.is_null() {
+    if !at.is_null() || !tracking::may_hold(len) {
         return null_mut();
     }
     let Some(found) = Zone::Heap.map(len, align, READ_WRITE) else { return null_mut() };
@@ -85,29 +83,6 @@ unsafe extern "C" fn take_extent(
 /// Whether an allocation is from this heap.
 pub fn has(at: *const u8) -> bool {
     (Zone::Metadata.addresses().start..Zone::Heap.addresses().end).contains(&(at as usize))
-}
-
-/// Resets the fork advice of a large allocation, as the C library's `munmap` would. Returns whether its memory can be used
-/// again: in a forked child, it may have gaps.
-///
-/// # Safety
-/// It is from this heap.
-#[inline]
-pub unsafe fn before_free(at: *mut c_void) -> bool {
-    // SAFETY: the caller's promise.
-    !STATE.has_fork_advice.load(Ordering::Relaxed) || reset_advice(at, unsafe { jemalloc::malloc_usable_size(at) })
-}
-
-fn reset_advice(at: *mut c_void, len: usize) -> bool {
-    let is_large = len >= UNMAPPED_BYTES_MIN && Zone::Heap.addresses().contains(&(at as usize));
-    let Some(access) = is_large.then(Access::shared).flatten() else { return true };
-    // No two large allocations share a page.
-    let (at, len) = (at.wrapping_byte_sub(at as usize % PAGE_BYTES), len + at as usize % PAGE_BYTES);
-    let is_plain =
-        || access.process(|it| it.mappings.within(pages_at(at, len)).eq([(pages_at(at, len), Flags::WRITABLE)]));
-    // SAFETY: these change no content.
-    let undo = |advice| unsafe { mapping_calls::advise(at, len, advice) } == 0;
-    is_plain() || undo(libc::MADV_DOFORK) && undo(libc::MADV_KEEPONFORK) && is_plain()
 }
 
 unsafe extern "C" fn empty_extent(

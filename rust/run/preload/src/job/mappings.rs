@@ -13,10 +13,20 @@ pub struct Flags {
     pub is_not_inherited: bool,
     /// `MADV_WIPEONFORK`
     pub is_wiped: bool,
+    /// Whether the pager maps the zero page where the program reads what it has never written.
+    pub is_read_only: bool,
+    /// Whether it is in the heap, and was protected, locked or guarded.
+    pub is_altered: bool,
 }
 
 impl Flags {
-    pub const WRITABLE: Self = Self { may_have_content: true, is_not_inherited: false, is_wiped: false };
+    pub const WRITABLE: Self = Self {
+        may_have_content: true,
+        is_not_inherited: false,
+        is_wiped: false,
+        is_read_only: false,
+        is_altered: false,
+    };
 }
 
 /// By address.
@@ -44,6 +54,11 @@ impl Mappings {
         let parts = self.flags.overlapping(range.clone());
         let parts = parts.map(move |(each, flags)| (each.start.max(range.start)..each.end.min(range.end), *flags));
         parts.filter(|(part, _)| !part.is_empty())
+    }
+
+    /// The parts of a range that are in none.
+    pub fn gaps(&self, range: &Range<u64>) -> Vec<Range<u64>> {
+        self.flags.gaps(range).collect()
     }
 
     pub fn all(&self) -> impl Iterator<Item = (Range<u64>, Flags)> {

@@ -21,7 +21,8 @@ use crate::set_errno;
 pub static STATE: State = State {
     barrier: Barrier::new(),
     job: OnceLock::new(),
-    has_fork_advice: AtomicBool::new(false),
+    has_altered_heap: AtomicBool::new(false),
+    may_have_raw_advice: AtomicBool::new(true),
     process: Mutex::new(Process {
         phase: Phase::Small,
         mappings: Mappings::new(),
@@ -37,8 +38,10 @@ pub struct State {
     pub barrier: Barrier,
     /// Set by the constructor, under `weft run`.
     pub job: OnceLock<Job>,
-    /// Whether the program has ever given `MADV_DONTFORK` or `MADV_WIPEONFORK`.
-    pub has_fork_advice: AtomicBool,
+    /// Whether the program has ever changed the mappings of its heap.
+    pub has_altered_heap: AtomicBool,
+    /// Whether a raw `madvise` may have changed what a fork wipes, since the kernel was last asked. Only the gate sees those.
+    pub may_have_raw_advice: AtomicBool,
     process: Mutex<Process>,
 }
 
@@ -214,6 +217,17 @@ impl Process {
                 job().call(Request::Adopt { start, end, is_empty: !flags.may_have_content, is_last });
             }
             self.phase = Phase::Registered;
+            self.mappings
+                .all()
+                .filter(|(_, flags)| flags.is_read_only)
+                .for_each(|(it, _)| self.tell_protection(&it, true));
+        }
+    }
+
+    /// Tells the pager that a range has become read-only, or is about to become writable.
+    pub fn tell_protection(&self, range: &Range<u64>, is_read_only: bool) {
+        if self.is_paged() {
+            job().call(Request::Protect { start: range.start, end: range.end, is_read_only });
         }
     }
 

@@ -3,6 +3,7 @@
 pub mod barrier;
 pub mod c_library;
 pub mod heap_locks;
+pub mod kernel_maps;
 pub mod obstacles;
 pub mod other_allocator;
 pub mod own_heap;

@@ -81,6 +81,13 @@ pub fn reserve(len: usize) -> Option<*mut u8> {
     Zone::Library.map(len, PAGE_BYTES, PROT_NONE)
 }
 
+/// Whether the kernel would give a program so much writable memory at once.
+pub fn may_commit(len: usize) -> bool {
+    // SAFETY: a new mapping replaces nothing.
+    let at = unsafe { mmap(std::ptr::null_mut(), len, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0) };
+    (at != MAP_FAILED).then(|| unmap(at.cast(), len)).is_some()
+}
+
 /// A range of addresses, to pass to the kernel.
 pub fn span(range: &Range<u64>) -> Span {
     // SAFETY: the callers do not dereference it.

@@ -40,7 +40,13 @@ impl Pager {
     fn handle(&mut self, id: SpaceId, message: Message) -> io::Result<()> {
         let (process, pages) = (&self.processes[&id], |start, end| start / PAGE_BYTES..end / PAGE_BYTES);
         match message {
-            Message::Fault { address, thread, .. } => self.faults.add(id, address / PAGE_BYTES, thread),
+            Message::Fault { address, thread, write } => {
+                // A raw `mprotect` has made it writable.
+                if let Some(range) = self.job.space(id).read_only.get(&(address / PAGE_BYTES)).filter(|_| write) {
+                    self.make_writable(id, range.clone());
+                }
+                self.faults.add(id, address / PAGE_BYTES, thread);
+            }
             Message::Remove { start, .. } if start == process.control_area.doorbell() => self.take_request(id),
             Message::Remove { start, end } => self.note_event(id, Event::Remove(pages(start, end))),
             Message::Unmap { start, end } => self.note_event(id, Event::Unmap(pages(start, end))),

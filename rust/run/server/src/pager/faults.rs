@@ -88,7 +88,7 @@ impl Pager {
             let is_due = (has_room || may_overdraw) && !is_requested && process.accepts(Pages::one(fault.page).block);
             if fault.page * PAGE_BYTES == process.control_area.doorbell() {
                 self.identify(fault.space, fault.page);
-            } else if is_due && self.faults.waiting.contains(&fault) {
+            } else if is_due && self.faults.waiting.contains(&fault) && !self.map_zero_pages(fault.space, fault.page) {
                 match self.job.plan(fault.space, fault.page, may_overdraw) {
                     Some(plan) => self.serve(fault, plan),
                     None => has_room = false,
@@ -105,6 +105,7 @@ impl Pager {
             room -= plan.count();
             if let Plan::Zero(pages) = &plan
                 && !plan.is_small()
+                && !self.job.space(space).read_only.contains(&page)
                 && self.processes[&space].accepts(Pages::one(page).block)
                 && !fills.iter().any(|it| it.space == space && it.first < pages.end && pages.start < it.pages().end)
             {

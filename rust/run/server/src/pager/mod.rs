@@ -8,6 +8,7 @@ mod installing;
 mod joining;
 mod loading;
 mod monitor;
+mod read_only;
 mod requests;
 mod storing;
 

@@ -44,6 +44,14 @@ impl Pager {
                 self.adopt(id, start / PAGE_BYTES..end / PAGE_BYTES, is_empty, is_last);
                 0
             }
+            Request::Protect { start, end, is_read_only } => {
+                match Some(start / PAGE_BYTES..end / PAGE_BYTES).filter(|pages| !pages.is_empty()) {
+                    Some(pages) if is_read_only => self.job.space_mut(id).read_only.insert(pages),
+                    Some(pages) => self.make_writable(id, pages),
+                    None => {}
+                }
+                0
+            }
             Request::CountEvicted => self.job.space(id).counts().evicted * PAGE_BYTES,
             Request::Release => return self.process(id).task = Some(Task::Release(0)),
             Request::DismissAgent => return self.process(id).task = Some(Task::DismissAgent),
