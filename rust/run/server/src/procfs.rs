@@ -10,6 +10,9 @@ use weft_paging::PAGE_BYTES;
 use weft_run_policy::Pages;
 use weft_sys::pagemap::Pagemap;
 
+/// How `statm` begins for a thread that has exited.
+const NO_MEMORY: &str = "0 0 ";
+
 pub struct Procfs {
     pub pid: i32,
     folder: String,
@@ -20,28 +23,38 @@ impl Procfs {
     /// Fails for an ordinary user if the process is not dumpable.
     pub fn open(pid: Pid) -> io::Result<Self> {
         let folder = format!("/proc/{}", number_in_proc(pid)?);
-        Ok(Self { pid: pid.as_raw_pid(), pagemap: Pagemap::of(File::open(format!("{folder}/pagemap"))?), folder })
+        Ok(Self {
+            pid: pid.as_raw_pid(),
+            pagemap: Pagemap::of(File::open(format!("{}/pagemap", with_memory(&folder)))?),
+            folder,
+        })
     }
 
     pub fn memory(&self) -> io::Result<File> {
-        File::open(format!("{}/mem", self.folder))
+        File::open(format!("{}/mem", with_memory(&self.folder)))
     }
 
     fn read(&self, name: &str) -> Option<String> {
-        fs::read(format!("{}/{name}", self.folder)).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        read(&self.folder, name)
+    }
+
+    /// The same, for a file that describes the address space.
+    fn read_of_memory(&self, name: &str) -> Option<String> {
+        let is_useful = |text: &String| !text.is_empty() && !text.starts_with(NO_MEMORY);
+        self.read(name).filter(is_useful).or_else(|| read(&with_memory(&self.folder), name).filter(is_useful))
     }
 
     pub fn name(&self) -> Option<String> {
         Some(self.read("comm")?.trim_end().to_owned())
     }
 
-    /// Its private anonymous mappings in ascending order, in pages. `None` once its main thread has exited.
+    /// Its private anonymous mappings in ascending order, in pages.
     pub fn anonymous_mappings(&self) -> Option<Vec<Range<u64>>> {
-        Some(self.read("maps").filter(|text| !text.is_empty())?.lines().filter_map(anonymous_mapping).collect())
+        Some(self.read_of_memory("maps")?.lines().filter_map(anonymous_mapping).collect())
     }
 
     pub fn anonymous_pages(&self) -> Option<u64> {
-        let text = self.read("statm")?;
+        let text = self.read_of_memory("statm")?;
         let mut pages = text.split(' ').skip(1).map(str::parse::<u64>);
         pages.next()?.ok()?.checked_sub(pages.next()?.ok()?)
     }
@@ -64,6 +77,23 @@ impl Procfs {
         })?;
         Ok(found)
     }
+}
+
+fn read(folder: &str, name: &str) -> Option<String> {
+    fs::read(format!("{folder}/{name}")).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The folder of a process, or once its main thread has exited, that of the oldest other thread.
+fn with_memory(folder: &str) -> String {
+    let has_memory = |folder: &String| read(folder, "statm").is_some_and(|text| !text.starts_with(NO_MEMORY));
+    let threads = || {
+        fs::read_dir(format!("{folder}/task"))
+            .ok()?
+            .flatten()
+            .map(|it| it.path().display().to_string())
+            .find(has_memory)
+    };
+    Some(folder.to_owned()).filter(has_memory).or_else(threads).unwrap_or_else(|| folder.to_owned())
 }
 
 /// `/proc` may be that of an outer PID namespace, where the same number means another process.

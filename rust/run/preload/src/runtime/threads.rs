@@ -147,26 +147,29 @@ impl<T> Promise<T> {
     }
 }
 
-/// Blocks all signals in this thread until it is dropped.
-pub struct BlockedSignals(libc::sigset_t);
+/// Blocks all signals in this thread until it is dropped, except the two with which the C library cancels threads and changes IDs.
+///
+/// `pthread_sigmask` would unblock those, and the C library's thread for timers dies of the first unless that is blocked.
+pub struct BlockedSignals(u64);
 
 impl BlockedSignals {
     pub fn new() -> Self {
-        // SAFETY: the masks are live values, initialised before use.
-        unsafe {
-            let (mut all, mut before) = (std::mem::zeroed(), std::mem::zeroed());
-            libc::sigfillset(&raw mut all);
-            libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
-            Self(before)
-        }
+        const INTERNAL: u64 = 0b11 << 31;
+        Self(change_mask(libc::SIG_BLOCK, !INTERNAL))
     }
 }
 
 impl Drop for BlockedSignals {
     fn drop(&mut self) {
-        // SAFETY: the mask is a live value.
-        unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &raw const self.0, null_mut()) };
+        change_mask(libc::SIG_SETMASK, self.0);
     }
+}
+
+fn change_mask(how: c_int, mask: u64) -> u64 {
+    let mut before = 0_u64;
+    // SAFETY: both sets are live values of the kernel's size.
+    unsafe { libc::syscall(libc::SYS_rt_sigprocmask, how, &raw const mask, &raw mut before, size_of::<u64>()) };
+    before
 }
 
 /// Calls `body` outside the gate, which would end paging for a call that it does not know.
