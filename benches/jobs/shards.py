@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from benches.jobs.modes import WEFT_MODES, Setup
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 
 _SOURCE = Path(__file__).with_name("programs") / "parallel_fill.c"
 _SHARE_MAX = 0.4

@@ -13,7 +13,7 @@ import pytest
 from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
 from tests.waiting import wait_until
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.unservable_programs import find_obstacle
 
 pytestmark = [

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from weft.cli.run.process_memory import read_process_file
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.unservable_programs import is_go_program
 
 _PAUSE_S: Final = 0.2

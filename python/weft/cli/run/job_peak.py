@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from weft.cli.run.process_memory import proportional_bytes
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.stalls import fitting_mib
 from weft.model.sizes import format_size
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import click
 
 from weft.cli.run.process_memory import ProcessUse, measure_process
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.supervision.watchdog import Watchdog
 from weft.cli.run.unserved_causes import SMALL_PROCESSES, find_cause
 from weft.dataplane import measure_memory

@@ -3,17 +3,17 @@
 import contextlib
 import ctypes
 import errno
-import io
 import os
 import resource
 import shutil
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence, Set
+from collections.abc import Callable, Sequence, Set
 from pathlib import Path
 from typing import Final
 
+from weft.cli.run.process_tree import children, descendants
 from weft.cli.run.unservable_programs import SHELL, is_shell_script
 from weft.runtime.signal_relay import FORWARDED, SignalRelay
 
@@ -49,7 +49,7 @@ def run(
     before = signal.pthread_sigmask(signal.SIG_BLOCK, waited_for)
     # Processes whose parent has ended become children of this one, so that none is missed at the end.
     ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    parent, others = os.getpid(), frozenset(_children(os.getpid()))
+    parent, others = os.getpid(), frozenset(children(os.getpid()))
     child = os.fork()
     if child == 0:
         _become(command, prepare, parent, before)
@@ -60,25 +60,6 @@ def run(
     finally:
         _end_background(others)
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
-
-
-def descendants(process: int, without: Set[int] = frozenset()) -> Iterator[int]:
-    """All processes below a process, but for those children and what is below them."""
-    for child in _children(process):
-        if child not in without:
-            yield child
-            yield from descendants(child)
-
-
-def _children(process: int) -> list[int]:
-    """Several samplers call this for every process, so it avoids `pathlib` and text decoding."""
-    words = list[bytes]()
-    # A process or a thread may have exited, or this kernel does not list children.
-    with contextlib.suppress(OSError):
-        for thread in os.listdir(f"/proc/{process}/task"):  # noqa: PTH208
-            with contextlib.suppress(OSError), io.FileIO(f"/proc/{process}/task/{thread}/children") as file:
-                words += file.readall().split()
-    return list(map(int, words))
 
 
 def _await_end(
@@ -116,7 +97,7 @@ def _is_job_of_shell() -> bool:
 
 def _forget_ended(others: Set[int]) -> None:
     """Take the status of processes whose own parent has ended. The kernel keeps it until then."""
-    for process in _children(os.getpid()):
+    for process in children(os.getpid()):
         if process not in others:
             with contextlib.suppress(ChildProcessError):
                 os.waitpid(process, os.WNOHANG)

@@ -19,7 +19,7 @@ from weft.cli.run.job_peak import JobPeak
 from weft.cli.run.job_use import command_line, job_use
 from weft.cli.run.oom_kills import OomWatch
 from weft.cli.run.outage_notice import OutageNotice
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.supervision.budget_keeper import BudgetKeeper
 from weft.cli.run.supervision.excess import describe_excess, describe_unpaged, is_exceeded_by_unpaged

@@ -18,6 +18,7 @@ from weft.cli.run import program
 from weft.cli.run.control_group import ControlGroup, find_swap_limit, new_group
 from weft.cli.run.helper_processes import Setting
 from weft.cli.run.leftovers import FOLDER, remove_leftovers
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.swap_keeper import OUTGROWN, READY
 from weft.cli.run.zswap import is_zswap_enabled
@@ -84,7 +85,7 @@ def run_by_swap(
 
 def _interrupt_file_server(keeper: subprocess.Popen[str]) -> None:
     """Tell it that the program should exit. During an outage, it then stops waiting."""
-    for process in program.descendants(keeper.pid):
+    for process in descendants(keeper.pid):
         with contextlib.suppress(ProcessLookupError):
             os.kill(process, signal.SIGINT)
 

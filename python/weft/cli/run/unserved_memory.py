@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from weft.cli.run.process_memory import measure_process
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.sizes import footprint_bytes
 from weft.cli.run.unserved_causes import find_cause
 from weft.dataplane import measure_memory

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from weft.cli.run.process_memory import measure_process, proportional_bytes
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.supervision.budget import UNPAGED_ALLOWANCE_BYTES, Overflow, plan_budget, spare_bytes, with_hysteresis
 from weft.cli.run.supervision.use import Use
 from weft.client.regions.region_of_other_process import Say

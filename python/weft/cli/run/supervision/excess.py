@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from weft.cli.run.process_memory import measure_process
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.supervision.budget import UNPAGED_ALLOWANCE_BYTES
 from weft.cli.run.unserved_causes import SMALL_PROCESSES, find_cause
 from weft.model.sizes import format_size
