@@ -51,7 +51,7 @@ def test_signal_to_the_bystander_alone_hides_no_later_one(
         (bystander,) = relay.own_processes
         events = iter([lambda: os.kill(bystander, signal.SIGTERM), lambda: signal.raise_signal(signal.SIGTERM)])
         monkeypatch.setattr(signal_relay, "_await_pending", lambda *_: next(events)())
-        relay.forward(relay.wait(FORWARDED))
+        relay.forward(next(one for one in iter(relay.wait, None) if one.si_signo != signal.SIGCHLD))
     assert forwarded == [signal.SIGTERM]
 
 

@@ -66,5 +66,5 @@ if __name__ == "__main__":
         patch("weft.cli.run.supervision.places.RemotePlace", fake_place),
         Supervisor(Mock(outage_timeout_s=0.0), "run/test", sys.argv[2:], sizes, is_verbose=True) as supervisor,
     ):
-        status = program.run(sys.argv[2:], lambda: None, supervisor.start)
+        status = program.run(sys.argv[2:], lambda: None, supervisor.start).status
     sys.exit(status)

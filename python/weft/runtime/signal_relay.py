@@ -11,29 +11,24 @@ The program stays in the wrapper's process group, because job control and pipeli
 
 import contextlib
 import ctypes
+import math
 import os
 import re
 import select
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Set
+from collections.abc import Callable, Sequence, Set
 from pathlib import Path
 from typing import Final
 
-FORWARDED: Final = frozenset(
-    {
-        signal.SIGINT,
-        signal.SIGQUIT,
-        signal.SIGTERM,
-        signal.SIGHUP,
-        signal.SIGUSR1,
-        signal.SIGUSR2,
-        signal.SIGALRM,
-        signal.SIGCONT,
-        signal.SIGWINCH,
-    }
-)
+FORWARDED: Final = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
+"""Every signal that can be caught. Blocking them does not keep a fault from killing the wrapper."""
+STOPPING: Final = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
+_QUEUED: Final = -1
+"""`SI_QUEUE`: sent by `sigqueue`, which carries a value and reaches only one process."""
+_BURST_MAX: Final = 4096
+"""Instances of a real-time signal that are handled together."""
 _FROM_KERNEL: Final = 128
 """`SI_KERNEL`, which a terminal's signals have."""
 _OTHERS_S: Final = 0.05
@@ -52,60 +47,119 @@ class SignalRelay:
         """`place` moves a process into the program's cgroup, if that is not the cgroup of this process."""
         self._program, self._place = program, place
         self._bystander = _start_bystander(place)
+        self._noted = set[int]()
+        """Signals that an earlier bystander got, and that are still pending here."""
+        self.was_group_interrupted = False
+        """Whether a SIGINT has gone to the whole process group."""
 
     @property
     def own_processes(self) -> frozenset[int]:
         """The children of this process that belong to the relay."""
         return frozenset({self._bystander.pid} if self._bystander and self._bystander.returncode is None else ())
 
-    def wait(self, awaited: Set[signal.Signals]) -> signal.struct_siginfo:
-        """Take the next of these blocked signals."""
+    def wait(self, timeout_s: float | None = None) -> signal.struct_siginfo | None:
+        """Take the next signal; None after the timeout."""
+        ends_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
         while True:
             self._drop_stray_signals()
-            if (arrived := signal.sigtimedwait(awaited, 0)) is not None:
+            self._noted &= signal.sigpending()
+            if (arrived := signal.sigtimedwait(FORWARDED, 0)) is not None:
                 return arrived
-            _await_pending(awaited, _LOOKED_S)
+            if (left_s := ends_s - time.monotonic()) <= 0:
+                return None
+            _await_pending(FORWARDED, min(left_s, _LOOKED_S))
 
-    def forward(self, arrived: signal.struct_siginfo) -> None:
-        """Send the program a signal that `wait` has returned, unless it got that too."""
-        if not self._reached_program(arrived):
-            os.kill(self._program, arrived.si_signo)
+    def forward(self, arrived: signal.struct_siginfo, receivers: Sequence[int] | None = None) -> None:
+        """Send a signal that `wait` has returned to the program, or to other `receivers`, unless they got it too."""
+        if is_about_wrapper(arrived):
+            return
+        burst = [arrived, *_take_queued(arrived.si_signo)]
+        went_to_group = self._went_to_group(burst)
+        self.was_group_interrupted |= went_to_group and arrived.si_signo == signal.SIGINT
+        if _is_overtaken(arrived.si_signo):
+            return
+        for process in (self._program,) if receivers is None else receivers:
+            # It may have exited, or changed its user.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                has_it = went_to_group and os.getpgid(process) == os.getpgrp()
+                for one in burst:
+                    if one.si_code == _QUEUED or not has_it:
+                        _send(process, one)
 
     def close(self) -> None:
         """Stop the bystander."""
         _stop(self._bystander)
         self._bystander = None
 
-    def _reached_program(self, arrived: signal.struct_siginfo) -> bool:
-        if not _is_usable(self._bystander) or os.getpgid(self._program) != os.getpgrp():
-            return arrived.si_code == _FROM_KERNEL
-        if arrived.si_signo not in _pending(self._bystander):
-            time.sleep(_OTHERS_S)
-        if arrived.si_signo not in _pending(self._bystander):
+    def _went_to_group(self, burst: list[signal.struct_siginfo]) -> bool:
+        """Whether this signal had other receivers. Further instances that are taken meanwhile join the `burst`."""
+        number = burst[0].si_signo
+        if all(one.si_code == _QUEUED for one in burst):
             return False
-        self._replace_bystander()
+        if number in self._noted:
+            self._noted.remove(number)
+            return True
+        if not _is_usable(self._bystander):
+            return burst[0].si_code == _FROM_KERNEL
+        if number not in _pending(self._bystander):
+            time.sleep(_OTHERS_S)
+        if number not in _pending(self._bystander):
+            return False
+        burst += self._replace_bystander({number})
         return True
 
     def _drop_stray_signals(self) -> None:
         """Forget signals that the bystander got and this process did not, as from `pkill cat`."""
         if stray := _pending(self._bystander) - signal.sigpending():
             time.sleep(_OTHERS_S)
-            if stray := stray - signal.sigpending():
-                self._replace_bystander(stray)
+            if stray - signal.sigpending():
+                self._replace_bystander(frozenset())
 
-    def _replace_bystander(self, stray: Set[int] = frozenset()) -> None:
-        """Clear its pending signals, which cannot be done from outside. All but `stray` are taken here too."""
+    def _replace_bystander(self, handled: Set[int]) -> list[signal.struct_siginfo]:
+        """Clear its pending signals, which cannot be done from outside. Takes and returns those that are `handled`."""
+        taken = list[signal.struct_siginfo]()
         for _ in range(_ROUNDS_MAX):
             earlier, self._bystander = self._bystander, _start_bystander(self._place)
-            for number in _pending(earlier) - stray:
-                signal.sigtimedwait({number}, 0)
+            pending = _pending(earlier)
+            self._noted |= (pending - handled) & signal.sigpending()
+            for number in pending & handled:
+                taken += filter(None, [signal.sigtimedwait({number}, 0), *_take_queued(number)])
             _stop(earlier)
-            if not _pending(self._bystander):
+            if not _pending(self._bystander) & handled:
                 break
-            stray = frozenset()
+        return taken
 
 
-def _await_pending(awaited: Set[signal.Signals], limit_s: float) -> None:
+def is_about_wrapper(arrived: signal.struct_siginfo) -> bool:
+    """Whether the kernel reports an event of this process: a child's change of state, a failed write or a limit."""
+    if arrived.si_signo in (signal.SIGCHLD, signal.SIGXCPU):
+        return arrived.si_code > 0
+    return arrived.si_signo in (signal.SIGPIPE, signal.SIGXFSZ) and arrived.si_pid == os.getpid()
+
+
+def _take_queued(number: int) -> list[signal.struct_siginfo]:
+    """The pending instances of a real-time signal. Other signals are not queued."""
+    taken = list[signal.struct_siginfo]()
+    while number >= signal.SIGRTMIN and len(taken) < _BURST_MAX and (one := signal.sigtimedwait({number}, 0)):
+        taken.append(one)
+    return taken
+
+
+def _is_overtaken(number: int) -> bool:
+    """Whether a later signal has cancelled this one. SIGCONT and the stop signals discard each other."""
+    pending = signal.sigpending()
+    return signal.SIGCONT in pending if number in STOPPING else number == signal.SIGCONT and bool(STOPPING & pending)
+
+
+def _send(process: int, arrived: signal.struct_siginfo) -> None:
+    if arrived.si_code == _QUEUED:
+        # `si_status` has the place of the value's `sival_int`.
+        ctypes.CDLL(None).sigqueue(process, arrived.si_signo, ctypes.c_long(arrived.si_status))
+    else:
+        os.kill(process, arrived.si_signo)
+
+
+def _await_pending(awaited: Set[int], limit_s: float) -> None:
     """Wait until one of these signals is pending, without taking it.
 
     Python's `sigtimedwait` returns an uninitialized result if the process is stopped for longer than the timeout.

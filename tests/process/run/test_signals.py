@@ -15,8 +15,8 @@ from weft.cli.run.process_tree import descendants
 pytestmark = pytest.mark.process
 
 WRAPPERS = {
-    "run": "from weft.cli.run.program import run; sys.exit(run(sys.argv[1:], lambda: None))",
-    "job": "from weft.cli.job.processes import run_command; sys.exit(run_command(sys.argv[1:], os.environ))",
+    "run": "from weft.cli.run.program import run; run(sys.argv[1:], lambda: None).exit()",
+    "job": "from weft.cli.job.processes import run_command; run_command(sys.argv[1:], os.environ).exit()",
 }
 PROGRAM = """
 import os, signal, sys

@@ -29,6 +29,7 @@ from weft.cli.job.pool import Pool
 from weft.cli.job.processes import START_S, Service, run_command
 from weft.dataplane.own_address import own_address, own_addresses
 from weft.model.sizes import parse_size
+from weft.runtime.start_state import keep_child_statuses
 
 _LISTENING: Final = "weft coordinator listening on "
 _PYTHON: Final = (sys.executable, "-P", "-u", "-m")
@@ -60,6 +61,7 @@ def job(
     Put it in the job script, without srun. The program and its job steps find the cluster through their environment.
     `weft run` needs no options there. Exits with the program's status.
     """
+    keep_child_statuses()
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with failures_as_sentences(), ExitStack() as services:
         components = read_components(os.environ)
@@ -73,8 +75,8 @@ def job(
         address = pool.choose_address([config.join_address(host, port) for host in hosts])
         click.echo(f"weft job: {pool.await_lenders()}", err=True)
         url = f"http://{address}"
-        status = run_command(command, env | {COORDINATOR: url} | JobDescription.of(components, url, env).variables())
-    sys.exit(status)
+        ending = run_command(command, env | {COORDINATOR: url} | JobDescription.of(components, url, env).variables())
+    ending.exit()
 
 
 def _private_environment(env: Mapping[str, str]) -> dict[str, str]:

@@ -17,6 +17,8 @@ from weft.cli.failure import CommandFailed
 from weft.cli.job.allocation import is_ending
 from weft.runtime.child_process import end_with_parent
 from weft.runtime.signal_relay import FORWARDED, SignalRelay
+from weft.runtime.start_state import keep_child_statuses, restore_before_exec, restore_locale
+from weft.runtime.wrapped_program import Ending, await_ending
 
 START_S: Final = 600.0
 """For each step of the start. Python can take minutes to load from a busy shared file system."""
@@ -26,9 +28,8 @@ _LINES_MAX: Final = 65_536
 """Unread lines: more than a job has nodes. Once they have started, lines are not read any more."""
 _NOTICE_S: Final = 20.0
 """A wait that takes longer is reported."""
-FOR_PROGRAM: Final = FORWARDED | {signal.SIGXCPU}
-"""The signals with which a job may be warned or stopped."""
-_AWAITED: Final = FORWARDED | {signal.SIGCHLD}
+FOR_PROGRAM: Final = FORWARDED - {signal.SIGCHLD, signal.SIGSEGV, signal.SIGBUS}
+"""The signals with which a job may be warned or stopped. Services handle the others themselves."""
 
 
 class Service:
@@ -62,7 +63,7 @@ class Service:
         except OSError as error:
             raise CommandFailed(f"cannot start {name}: {error.strerror}; is it on the PATH?") from error
         # The thread inherits the mask, and so leaves these signals to `run_command`.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, _AWAITED)
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED)
         threading.Thread(target=self._read, name=f"output of {name}", daemon=True).start()
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
@@ -119,31 +120,36 @@ class Service:
             self._lines.put_nowait("")
 
 
-def run_command(command: Sequence[str], env: Mapping[str, str]) -> int:
-    """Run the user's program, pass signals on to it, and return its status as a shell would.
+def run_command(command: Sequence[str], env: Mapping[str, str]) -> Ending:
+    """Run the user's program, pass signals on to it, and return how it has ended.
 
     The signals stay blocked afterwards, so that one cannot interrupt the cleanup or replace the status.
     """
-    parent, before = os.getpid(), signal.pthread_sigmask(signal.SIG_BLOCK, _AWAITED)
+    keep_child_statuses()
+    signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED)
+    parent, env = os.getpid(), dict(env)
+    restore_locale(env)
 
     def prepare() -> None:
+        restore_before_exec()
         end_with_parent(signal.SIGTERM, parent)
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
     try:
-        program = subprocess.Popen(command, env=env, preexec_fn=prepare)  # noqa: S603 - the user's own command
+        program = subprocess.Popen(command, env=env, preexec_fn=prepare, close_fds=False)  # noqa: S603 - the user's
     except OSError as error:
         click.echo(f"weft job: cannot run {command[0]}: {error.strerror}", err=True)
-        return 127 if isinstance(error, FileNotFoundError) else 126
+        return Ending(127 if isinstance(error, FileNotFoundError) else 126)
     is_srun = Path(command[0]).name == "srun"
+
+    def forward(arrived: signal.struct_siginfo) -> None:
+        # When a job ends, Slurm sends SIGTERM to the tasks of all steps. srun would answer ours with SIGKILL.
+        if not (is_srun and arrived.si_signo == signal.SIGTERM and is_ending(env)):
+            relay.forward(arrived)
+
     with closing(SignalRelay(program.pid)) as relay:
-        while (status := program.poll()) is None:
-            arrived = relay.wait(_AWAITED)
-            # When a job ends, Slurm sends SIGTERM to the tasks of all steps. srun would answer ours with SIGKILL.
-            is_for_tasks = is_srun and arrived.si_signo == signal.SIGTERM and is_ending(env)
-            if arrived.si_signo != signal.SIGCHLD and not is_for_tasks:
-                relay.forward(arrived)
-    return status if status >= 0 else 128 - status
+        ending = await_ending(program.pid, relay, on_signal=forward)
+    program.wait()
+    return ending
 
 
 def _prepare_service(parent: int, *, is_shielded: bool) -> None:

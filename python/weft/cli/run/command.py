@@ -3,7 +3,6 @@
 import os
 import secrets
 import shutil
-import sys
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +25,7 @@ from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size
 from weft.runtime.container import in_container
+from weft.runtime.start_state import keep_child_statuses
 
 _ALONE: Final = (
     "weft: no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
@@ -56,6 +56,13 @@ _ALONE: Final = (
     metavar="SECONDS",
     help="How long to wait for remote memory that is unreachable. Memory that is known to be lost fails at once.",
 )
+@click.option(
+    "--wait-all",
+    "waits_for_all",
+    is_flag=True,
+    help="Serve the job until its last process has exited, as for a daemon. By default, processes that outlive the "
+    "program may finish their work, and idle ones are killed.",
+)
 @click.option("--library", "way", flag_value="library", help="Force LD_PRELOAD mode.")
 @click.option("--swap", "way", flag_value="swap", help="Force kernel swap mode. Needs root.")
 @click.option(
@@ -68,6 +75,7 @@ def run(
     remote: str | None,
     replicas: int,
     outage_timeout: int,
+    waits_for_all: bool,
     way: str | None,
     verbose: bool,
     coordinator: str | None,
@@ -79,6 +87,7 @@ def run(
     are only compressed. Weft uses an LD_PRELOAD library where possible, and otherwise kernel swap, which needs root.
     Exits with the program's status.
     """
+    keep_child_statuses()
     found = shutil.which(command[0])
     if found is None:
         raise CommandFailed(f"program {command[0]!r} not found")
@@ -97,12 +106,20 @@ def run(
         click.echo(f"weft: {sizes.describe()}", err=True)
     region = f"run/{_plain(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
     if chosen == "library":
-        sys.exit(run_by_library(url, region, command, sizes, is_verbose=verbose, outage_timeout_s=outage_timeout))
+        run_by_library(
+            url,
+            region,
+            command,
+            sizes,
+            is_verbose=verbose,
+            outage_timeout_s=outage_timeout,
+            waits_for_all=waits_for_all,
+        ).exit()
     if url is None:
         raise CommandFailed(
             f"--remote 0 leaves nothing to swap to, and only the LD_PRELOAD library compresses; {reason}"
         )
-    sys.exit(run_by_swap(url, region, command, sizes, outage_timeout))
+    run_by_swap(url, region, command, sizes, outage_timeout, waits_for_all=waits_for_all).exit()
 
 
 def _plan(

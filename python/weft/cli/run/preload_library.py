@@ -21,6 +21,7 @@ from weft.cli.run.supervisor import Supervisor
 from weft.cli.run.unservable_programs import LIBRARY, needs_gate
 from weft.client import connect
 from weft.dataplane import measure_memory
+from weft.runtime.wrapped_program import Ending
 
 # What a shell returns for a program that touched a lost page.
 _LOST_PAGE: Final = 128 + signal.SIGBUS
@@ -34,8 +35,9 @@ def run_by_library(
     *,
     is_verbose: bool,
     outage_timeout_s: float = 0.0,
-) -> int:
-    """Run the program and return its status. `region` begins the names of its memory on other machines.
+    waits_for_all: bool = False,
+) -> Ending:
+    """Run the program and return how it has ended. `region` begins the names of its memory on other machines.
 
     Without a coordinator, all of its memory stays on this machine, compressed as far as it must be.
     """
@@ -52,21 +54,25 @@ def run_by_library(
             **registration_cache_overrides(os.environ),
             **_gate_variables(),
         }
-        status = program.run(
-            command, lambda: os.environ.update(environment), supervisor.start, on_stop=supervisor.note_stop_signal
+        ending = program.run(
+            command,
+            lambda: os.environ.update(environment),
+            supervisor.start,
+            on_stop=supervisor.note_stop_signal,
+            waits_for_all=waits_for_all,
         )
-        supervisor.explain(status)
-    if status == 0 and supervisor.has_lost_page:
+        supervisor.explain(ending.status)
+    if ending.status == 0 and supervisor.has_lost_page:
         # In a system call, a lost page gives EFAULT or a short count. A script may also ignore a killed step.
         click.echo(
             "weft: the program exited with 0 after it had needed a lost page; do not trust its results", err=True
         )
-        status = _LOST_PAGE
-    if status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
+        ending = Ending(_LOST_PAGE)
+    if ending.status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
         click.echo(
             "weft: `weft run --replicas 2` stores each page on two machines, and survives the failure of one", err=True
         )
-    return status
+    return ending
 
 
 def _gate_variables() -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Lists the processes below a process."""
+"""Lists the processes below a process, and reaps those that this one has adopted."""
 
 import contextlib
 import io
@@ -8,14 +8,15 @@ from collections.abc import Iterator, Set
 
 def descendants(process: int, without: Set[int] = frozenset()) -> Iterator[int]:
     """All processes below a process, but for those children and what is below them."""
-    for child in children(process):
-        if child not in without:
-            yield child
-            yield from descendants(child)
+    # A chain of forks can be deeper than Python's limit on recursion.
+    unvisited = [child for child in reversed(children(process)) if child not in without]
+    while unvisited:
+        yield (child := unvisited.pop())
+        unvisited += reversed(children(child))
 
 
 def children(process: int) -> list[int]:
-    """Several samplers call this for every process, so it avoids `pathlib` and text decoding."""
+    """The children of all its threads. Samplers call this for every process, so it avoids `pathlib` and decoding."""
     words = list[bytes]()
     # A process or a thread may have exited, or this kernel does not list children.
     with contextlib.suppress(OSError):
@@ -23,3 +24,11 @@ def children(process: int) -> list[int]:
             with contextlib.suppress(OSError), io.FileIO(f"/proc/{process}/task/{thread}/children") as file:
                 words += file.readall().split()
     return list(map(int, words))
+
+
+def reap_orphans(without: Set[int]) -> None:
+    """Take the status of children that have exited, except those. The kernel keeps it until then."""
+    for process in children(os.getpid()):
+        if process not in without:
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(process, os.WNOHANG)

@@ -17,6 +17,7 @@ import msgspec
 from weft.cli.run.heap_limits import HeapLimits
 from weft.cli.run.job_peak import JobPeak
 from weft.cli.run.job_use import command_line, job_use
+from weft.cli.run.messages import warn
 from weft.cli.run.oom_kills import OomWatch
 from weft.cli.run.outage_notice import OutageNotice
 from weft.cli.run.process_tree import descendants
@@ -54,7 +55,7 @@ class Supervisor:
         self._pager = PagerChannel(sizes)
         self._places = Places(cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use)
         self._budget = BudgetKeeper(sizes.local_bytes, self._use, self._pager.send, may_grow=sizes.may_grow)
-        self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, _warn)
+        self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, warn)
         self._oom_watch = OomWatch(sizes.local_bytes, lambda: self._use().managed_bytes())
         self._heap_limits = HeapLimits()
         self._peak = JobPeak(lambda: self._summary.has_evicted)
@@ -70,7 +71,7 @@ class Supervisor:
         return f"{self._pager.socket_name} {self._pager.token} {self._sizes.local_bytes}"
 
     def start(self) -> None:
-        """Begin to serve. The program runs already, so it keeps the user's limit of open files."""
+        """Begin to serve. The program's process exists already, so it inherits no thread's locks."""
         raise_open_files_limit()
         self._watchdog = Watchdog(self._pager.socket_name)
         self._pager.send_watchdog(self._watchdog.queue)
@@ -100,7 +101,7 @@ class Supervisor:
         has_failed = status not in (0, 128 + signal.SIGINT, 128 + signal.SIGTERM) and not self.has_lost_page
         advice = self._heap_limits.describe(self._sizes.local_bytes + self._sizes.remote_bytes)
         if advice is not None and self._sizes.remote_bytes and (has_failed or self._is_verbose):
-            _warn(advice)
+            warn(advice)
 
     def __enter__(self) -> Self:
         return self
@@ -120,14 +121,14 @@ class Supervisor:
         if error is None:
             self._summary.conclude(ended_s, is_verbose=self._is_verbose)
             if self._is_verbose and not self._summary.has_evicted:
-                _warn(self._peak.describe(self._summary.peak_bytes, self._sizes.local_bytes))
+                warn(self._peak.describe(self._summary.peak_bytes, self._sizes.local_bytes))
 
     def _run_or_kill(self, work: Callable[[], None]) -> None:
         """Run something without which the job would hang."""
         try:
             work()
         except OSError as error:
-            _warn(f"the job's pager has failed: {error}")
+            warn(f"the job's pager has failed: {error}")
         finally:
             if not self._has_ended.is_set():
                 self._kill()
@@ -163,7 +164,7 @@ class Supervisor:
                 self._use_expires_s = time.monotonic() + _SILENT_S
                 self._summary.note_exit(message["name"], message["evicted_pages"])
             case "exceeded":
-                _warn(describe_excess(message["cause"], message["detail"]))
+                warn(describe_excess(message["cause"], message["detail"]))
 
     def _note(self, use: Use) -> None:
         self._last_use, self._use_expires_s = use, float("inf")
@@ -190,7 +191,7 @@ class Supervisor:
             if warning is None and is_exceeded and was_exceeded:
                 warning = describe_unpaged(unpaged_bytes, use.managed_bytes())
             if warning is not None:
-                _warn(warning)
+                warn(warning)
                 return
             was_exceeded = is_exceeded
 
@@ -199,8 +200,3 @@ def _start_thread(name: str, work: Callable[[], None]) -> threading.Thread:
     thread = threading.Thread(target=work, name=f"weft run {name}", daemon=True)
     thread.start()
     return thread
-
-
-def _warn(message: str) -> None:
-    with suppress(OSError):  # A closed standard error must not stop the job.
-        click.echo(f"weft: {message}", err=True)

@@ -25,6 +25,7 @@ from weft.cli.run.zswap import is_zswap_enabled
 from weft.model.errors import NotSupported
 from weft.runtime.container import in_container
 from weft.runtime.privileges import may_administer, may_setuid_programs_administer
+from weft.runtime.wrapped_program import Ending
 
 _DEVICES: Final = (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop"))
 """Each with the kernel module that makes it."""
@@ -58,9 +59,15 @@ def find_swap_obstacle() -> str | None:
 
 
 def run_by_swap(
-    coordinator: str, region: str, command: Sequence[str], sizes: Sizes, outage_timeout_s: float = 0.0
-) -> int:
-    """Run the program and return its status. `region` is the name of its memory on other machines."""
+    coordinator: str,
+    region: str,
+    command: Sequence[str],
+    sizes: Sizes,
+    outage_timeout_s: float = 0.0,
+    *,
+    waits_for_all: bool = False,
+) -> Ending:
+    """Run the program and return how it has ended. `region` is the name of its memory on other machines."""
     number = f"{os.getpid()}-{secrets.token_hex(4)}"
     setting = Setting(
         folder=str(FOLDER / number),
@@ -75,12 +82,16 @@ def run_by_swap(
     )
     with failures_as_sentences(), _kept(setting) as keeping:
         group = ControlGroup(Path(setting.group))
-        status = program.run(
-            command, group.add_this_process, place=group.add, on_stop=lambda: _interrupt_file_server(keeping)
+        ending = program.run(
+            command,
+            group.add_this_process,
+            place=group.add,
+            on_stop=lambda: _interrupt_file_server(keeping),
+            waits_for_all=waits_for_all,
         )
     if keeping.returncode not in (0, OUTGROWN):
         click.echo(f"weft: {command[0]} was killed because its remote memory was lost", err=True)
-    return status
+    return ending
 
 
 def _interrupt_file_server(keeper: subprocess.Popen[str]) -> None:

@@ -7,7 +7,6 @@ open, so that they read no zeros (`rust/run/server/src/watchdog.rs`).
 """
 
 import os
-import signal
 import socket
 import threading
 from contextlib import suppress
@@ -50,8 +49,7 @@ class Watchdog:
         with suppress(OSError):
             self._explanation = create_memfd("weft-oom-explanation")
             inherited = {0: read_end, 1: self.queue.fileno(), 3: self._explanation}
-            # Its own process group escapes signals to the job's. SIGTERM must work, because it is cleaned up like a
-            # process that the job has left in the background.
+            # Its own process group escapes signals to the job's.
             self._shell = os.posix_spawn(
                 SHELL,
                 [SHELL.name, "-c", _SCRIPT],
@@ -59,7 +57,6 @@ class Watchdog:
                 file_actions=[(os.POSIX_SPAWN_DUP2, descriptor, number) for number, descriptor in inherited.items()],
                 setpgroup=0,
                 setsigmask=(),
-                setsigdef=(signal.SIGTERM,),
             )
         os.close(read_end)
 

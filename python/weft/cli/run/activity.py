@@ -1,0 +1,104 @@
+"""Tells processes that are working from those that are idle."""
+
+import os
+import resource
+import stat
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from weft.cli.run.process_memory import read_process_file
+
+_CPU_WEIGHT: Final = 4
+"""Processes that use a quarter of a CPU never run out of patience. A polling loop or an idle server uses less."""
+_WORKING_BYTES_PER_S: Final = 256 << 10
+"""Nor do processes that read and write this much, which is far more than a log or a heartbeat."""
+_STEP_S_MAX: Final = 0.5
+"""A longer time between two samples means that this process did not run, and probably neither did the others."""
+_TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
+_TIMES: Final = slice(14 - 3, 18 - 3)
+"""The fields `utime` to `cstime` of proc_pid_stat(5), counted from the third, which follows the process's name."""
+
+
+class _Thread(NamedTuple):
+    state: str
+    wait_channel: str
+    folder: str
+    """Below the folder of its process in /proc."""
+
+
+class Patience:
+    """A time that runs out while processes are idle, and that their work refills."""
+
+    def __init__(self, idle_s: float) -> None:
+        self._left_s = self._idle_s = idle_s
+        self._sampled_s = time.monotonic()
+        self._work_s: float | None = None
+
+    def has_run_out(self, processes: Sequence[int]) -> bool:
+        """Sample the processes. Call this repeatedly."""
+        now_s, work_s = time.monotonic(), _measure_work_s(processes)
+        if self._work_s is not None:
+            idle_s = 0.0 if _is_any_busy(processes) else min(now_s - self._sampled_s, _STEP_S_MAX)
+            self._left_s = min(self._left_s - idle_s + max(0.0, work_s - self._work_s), self._idle_s)
+        self._sampled_s, self._work_s = now_s, work_s
+        return self._left_s <= 0
+
+
+def is_stopped(process: int) -> bool:
+    """Whether it is stopped, or has exited."""
+    return all(thread.state in "TtZX" for thread in _threads(process))
+
+
+def has_exited(process: int) -> bool:
+    """Whether nothing but its status is left."""
+    return all(thread.state in "ZX" for thread in _threads(process))
+
+
+def awaits_pipe_input(process: int) -> bool:
+    """Whether it is blocked in a read from a pipe."""
+    return any(thread.wait_channel.endswith("pipe_read") for thread in _threads(process))
+
+
+def _measure_work_s(processes: Sequence[int]) -> float:
+    """The patience that they have earned since they started, with their children that have exited."""
+    reaped = resource.getrusage(resource.RUSAGE_CHILDREN)
+    cpu_s, moved_bytes = reaped.ru_utime + reaped.ru_stime, 0
+    for process in processes:
+        cpu_s += sum(map(int, read_process_file(process, "stat").rpartition(")")[2].split()[_TIMES])) / _TICKS_PER_S
+        # It begins with `rchar: N` and `wchar: N`.
+        moved_bytes += sum(map(int, read_process_file(process, "io").split()[1:4:2]))
+    return cpu_s * _CPU_WEIGHT + moved_bytes / _WORKING_BYTES_PER_S
+
+
+def _is_any_busy(processes: Sequence[int]) -> bool:
+    """Whether a thread runs, or waits for a CPU, a disk, a page, or a reader outside the job."""
+    full_pipes = set[int]()
+    for process in processes:
+        for thread in _threads(process):
+            if thread.state in "RD" or thread.wait_channel == "handle_userfault":
+                return True
+            if thread.wait_channel.endswith("pipe_write"):
+                with suppress(OSError, IndexError, ValueError):
+                    descriptor = int(read_process_file(process, f"{thread.folder}/syscall").split()[1], 16)
+                    full_pipes.add(Path(f"/proc/{process}/fd/{descriptor}").stat().st_ino)
+    return bool(full_pipes and full_pipes.difference(*map(_pipes_read_by, processes)))
+
+
+def _pipes_read_by(process: int) -> Iterator[int]:
+    with suppress(OSError):
+        for link in Path(f"/proc/{process}/fd").iterdir():
+            with suppress(OSError):
+                # The link's permissions show the mode in which the file is open.
+                if link.lstat().st_mode & stat.S_IRUSR and link.is_fifo():
+                    yield link.stat().st_ino
+
+
+def _threads(process: int) -> Iterator[_Thread]:
+    with suppress(OSError):
+        for path in Path(f"/proc/{process}/task").iterdir():
+            folder = f"task/{path.name}"
+            if state := read_process_file(process, f"{folder}/stat").rpartition(") ")[2][:1]:
+                yield _Thread(state, read_process_file(process, f"{folder}/wchan").partition(".")[0], folder)

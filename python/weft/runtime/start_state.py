@@ -1,0 +1,53 @@
+"""The state in which this process was started, which the program of a wrapper inherits as if there were no wrapper.
+
+Python ignores SIGPIPE and SIGXFSZ before any of Weft's code runs, and keeps no record of their earlier dispositions. So
+the program gets the default for both.
+"""
+
+import os
+import resource
+import signal
+import sys
+from collections.abc import MutableMapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+_BLOCKED: Final = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+_IGNORED: Final = frozenset(one for one in signal.valid_signals() if signal.getsignal(one) == signal.SIG_IGN) - {
+    signal.SIGPIPE,
+    signal.SIGXFSZ,
+}
+_CHANGED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD, signal.SIGPIPE, signal.SIGXFSZ)
+"""The signals whose disposition Python or a wrapper sets."""
+_OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)
+"""The user's limit, before a connection to the cluster raises it."""
+
+
+def keep_child_statuses() -> None:
+    """Stop ignoring SIGCHLD. Otherwise the kernel discards the status of each child, and sends no signal."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+
+def restore_locale(env: MutableMapping[str, str]) -> None:
+    """In the C locale, Python sets LC_CTYPE for itself (PEP 538). The kernel still has the original."""
+    with suppress(OSError):
+        variables = dict(one.partition(b"=")[::2] for one in Path("/proc/self/environ").read_bytes().split(b"\0"))
+        if b"LC_CTYPE" in variables:
+            env["LC_CTYPE"] = os.fsdecode(variables[b"LC_CTYPE"])
+        else:
+            env.pop("LC_CTYPE", None)
+
+
+def restore_before_exec() -> None:
+    """Restore the limits, standard streams and signals, in the child that is about to execute the program."""
+    with suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, _OPEN_FILES)
+    for descriptor, stream in enumerate((sys.__stdin__, sys.__stdout__, sys.__stderr__)):
+        if stream is None:
+            # It was closed, and the command line has opened /dev/null in its place.
+            with suppress(OSError):
+                os.set_inheritable(descriptor, False)
+    for number in _CHANGED:
+        signal.signal(number, signal.SIG_IGN if number in _IGNORED else signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, _BLOCKED)
