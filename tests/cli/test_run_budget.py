@@ -44,7 +44,8 @@ def test_lone_process_that_thrashes_gets_the_rest_of_its_cgroup(monkeypatch, may
     memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=200 * MIB)
     monkeypatch.setattr("weft.cli.run.supervision.budget_keeper.measure_memory", lambda: memory)
     sent = []
-    keeper = BudgetKeeper(800 * MIB, Use, lambda _, it: sent[-1].append(it["size_bytes"] // MIB), may_grow=may_grow)
+    sizes = Sizes(local_bytes=800 * MIB, remote_bytes=0, replicas=1, may_grow=may_grow)
+    keeper = BudgetKeeper(sizes, Use, lambda _, it: sent[-1].append(it["size_bytes"] // MIB))
     for is_thrashing, count in (False, 1), (True, 1), (False, 1), (True, 2):
         sent.append([])
         processes = (ConnectedProcess(1, MIB),) * count
@@ -57,7 +58,8 @@ def test_job_without_remote_memory_gets_room_as_its_pages_return(monkeypatch, av
     memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=available * MIB)
     monkeypatch.setattr("weft.cli.run.supervision.budget_keeper.measure_memory", lambda: memory)
     sent = []
-    keeper = BudgetKeeper(800 * MIB, Use, lambda _, it: sent.append(it["size_bytes"] // MIB))
+    sizes = Sizes(local_bytes=800 * MIB, remote_bytes=0, replicas=1)
+    keeper = BudgetKeeper(sizes, Use, lambda _, it: sent.append(it["size_bytes"] // MIB))
     for stranded, restored in (700, 900), (750, 900), (750, 1000), (750, 2000), (500, 2000), (400, 2000), (700, 3000):
         keeper.note(
             Use(is_paging=True, here_bytes=800 * MIB, stranded_bytes=stranded * MIB, restored_pages=restored * 256)

@@ -15,7 +15,7 @@ from weft.cli.job.description import read_job
 from weft.cli.run.job_sizes import JobSizes
 from weft.cli.run.outage_notice import OUTAGE_TIMEOUT_S
 from weft.cli.run.preload_library import run_by_library
-from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone
+from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone, without_other_jobs
 from weft.cli.run.swap import find_swap_obstacle, run_by_swap
 from weft.cli.run.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
 from weft.client import connect
@@ -39,7 +39,7 @@ _ALONE: Final = (
     "--local",
     metavar="SIZE",
     help="Local memory limit; by default half of the free memory, or nearly all of it in a cgroup with a memory limit "
-    "or under `weft job`.",
+    "or under `weft job`. Jobs without this option share their cgroup.",
 )
 @click.option(
     "--remote",
@@ -97,7 +97,7 @@ def run(
     with failures_as_sentences():
         # Swap mode reserves all of --remote at once, so the whole pool is no default for it.
         if chosen == "library" and (job := read_job(os.environ, coordinator)) is not None:
-            planned = JobSizes(os.environ, job, measure_memory(), local)
+            planned = JobSizes(os.environ, job, without_other_jobs(measure_memory()), local)
             click.get_current_context().with_resource(planned.capping_lender())
             url, sizes = _plan_in_job(planned, job.coordinator, remote, replicas)
         else:
@@ -149,7 +149,7 @@ def _plan(
 def _plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int) -> tuple[str | None, Sizes]:
     """The same with the pool of `weft job`."""
     if remote is not None and parse_size(remote) == 0:
-        return None, Sizes(local_bytes=planned.local_bytes, remote_bytes=0, replicas=1)
+        return None, planned.plan_alone()
     with connect(url, patience_s=PATIENCE_S) as cluster:
         members = cluster.describe().members
     # What they offer now may still be low because of the job's previous program.

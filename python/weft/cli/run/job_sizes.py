@@ -45,6 +45,7 @@ class JobSizes:
         self.tasks = read_tasks(env, job, node)
         count = self.tasks.local_count
         usable_bytes = _usable_bytes(memory, job.allocated_bytes(node), count)
+        self._is_default = local is None
         # The shell of `salloc` may be on a login node, whose memory is not the job's.
         if local is None and slurm_name:
             local = str(_local_bytes(usable_bytes, count, node))
@@ -54,6 +55,10 @@ class JobSizes:
     def capping_lender(self) -> AbstractContextManager[None]:
         """During this block, the lender of this node leaves the tasks their memory."""
         return nullcontext() if self.tasks.nodes is None else cap_lending(self._socket_name, self._spare_bytes)
+
+    def plan_alone(self) -> Sizes:
+        """The sizes without remote memory."""
+        return Sizes(local_bytes=self.local_bytes, remote_bytes=0, replicas=1, is_default=self._is_default)
 
     def plan(self, lent_bytes: Mapping[str, int], remote: str | None, replicas: int) -> tuple[Sizes, str | None]:
         """The sizes, given the most that each node lends, and a warning if no page can be evicted to a lender.
@@ -65,7 +70,9 @@ class JobSizes:
         pool_bytes = _capacity_bytes(rooms, replicas)
         has_pool = pool_bytes >= REMOTE_BYTES_MIN
         remote_bytes = parse_remote(remote) if remote is not None else pool_bytes if has_pool else 0
-        sizes = Sizes(local_bytes=self.local_bytes, remote_bytes=remote_bytes, replicas=replicas)
+        sizes = Sizes(
+            local_bytes=self.local_bytes, remote_bytes=remote_bytes, replicas=replicas, is_default=self._is_default
+        )
         return sizes, None if has_pool else self._describe_lack(replicas)
 
     def _describe_lack(self, replicas: int) -> str:

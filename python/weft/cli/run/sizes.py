@@ -1,12 +1,15 @@
 """How much memory a program gets here and elsewhere."""
 
 import os
+from contextlib import closing, suppress
 from typing import Final
 
 import click
 from msgspec import Struct
 
 from weft.cli.failure import CommandFailed
+from weft.cli.run.claim_board import ClaimBoard
+from weft.cli.run.limiting_cgroups import find_limiting_cgroups
 from weft.client import Cluster
 from weft.dataplane import MachineMemory, measure_memory
 from weft.model.sizes import format_size, parse_size
@@ -16,6 +19,8 @@ LOCAL_BYTES_MIN: Final = 16 << 20
 REMOTE_BYTES_MIN: Final = 16 << 20
 _PAGE_BYTES: Final = 4096
 _RUN_BYTES: Final = 64 << 20
+_LAUNCHER_BYTES: Final = 24 << 20
+"""The least anonymous memory of the `weft run` process itself."""
 
 
 class Sizes(Struct, frozen=True, kw_only=True):
@@ -24,6 +29,8 @@ class Sizes(Struct, frozen=True, kw_only=True):
     local_bytes: int
     remote_bytes: int
     replicas: int
+    is_default: bool = False
+    """Whether the user gave no `--local`. The job then shares its cgroup with others."""
     may_grow: bool = False
     """Whether a job that thrashes may take what its cgroup has beyond `local_bytes`."""
 
@@ -48,6 +55,20 @@ def is_cgroup_limit(memory: MachineMemory) -> bool:
     return memory.total_bytes < os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
+def without_other_jobs(memory: MachineMemory) -> MachineMemory:
+    """This memory, as it would be if the other jobs in its cgroups had exited."""
+    freed_bytes, bounds = 0, [memory.total_bytes]
+    for cgroup in find_limiting_cgroups():
+        with suppress(OSError), closing(ClaimBoard(cgroup.folder)) as board:
+            held_bytes = sum(claim.held_bytes + _LAUNCHER_BYTES for claim in board.read_others())
+            freed_bytes = max(freed_bytes, held_bytes)
+            bounds.append(cgroup.measure().available_bytes + held_bytes)
+    if not freed_bytes:
+        return memory
+    available_bytes = min(memory.available_bytes + freed_bytes, *bounds)
+    return MachineMemory(total_bytes=memory.total_bytes, available_bytes=available_bytes)
+
+
 def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas: int) -> Sizes:
     """Take what was asked for, or the default of `plan_local` and half of what the lenders have free."""
     local_bytes = plan_local(local)
@@ -62,12 +83,20 @@ def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas
                 f"{format_size(replicas * REMOTE_BYTES_MIN)} is needed. Lend more with `weft up` on another machine, "
                 "or pass `--remote 0` to only compress"
             )
-    return Sizes(local_bytes=local_bytes, remote_bytes=remote_bytes, replicas=replicas, may_grow=_may_grow(local))
+    return Sizes(
+        local_bytes=local_bytes,
+        remote_bytes=remote_bytes,
+        replicas=replicas,
+        is_default=local is None,
+        may_grow=_may_grow(local),
+    )
 
 
 def plan_sizes_alone(local: str | None) -> Sizes:
     """The same for a program that gets no memory of other machines."""
-    return Sizes(local_bytes=plan_local(local), remote_bytes=0, replicas=1, may_grow=_may_grow(local))
+    return Sizes(
+        local_bytes=plan_local(local), remote_bytes=0, replicas=1, is_default=local is None, may_grow=_may_grow(local)
+    )
 
 
 def _may_grow(local: str | None) -> bool:
@@ -87,14 +116,15 @@ def parse_remote(remote: str) -> int:
 def plan_local(local: str | None, *, owns_cgroup: bool = True) -> int:
     """The value of --local as far as it fits. Raises CommandFailed.
 
-    The default is nearly all that is free in the job's cgroup. Without such a limit, it leaves half to other programs.
+    The default is nearly all that the job would have alone in its cgroup, because jobs share that while they run.
+    Without such a limit, it leaves half of the free memory to other programs.
     """
     memory = measure_memory()
     most_bytes = max(LOCAL_BYTES_MIN, largest_local_bytes(memory.total_bytes))
     default_bytes = memory.available_bytes // 2
     if owns_cgroup and is_cgroup_limit(memory):
-        default_bytes = max(default_bytes, largest_local_bytes(memory.available_bytes))
-    local_bytes = min(default_bytes, most_bytes) if local is None else parse_size(local)
+        default_bytes = max(default_bytes, largest_local_bytes(without_other_jobs(memory).available_bytes))
+    local_bytes = min(max(default_bytes, LOCAL_BYTES_MIN), most_bytes) if local is None else parse_size(local)
     if local_bytes > most_bytes:
         # The program would be OOM-killed before its first page is evicted.
         wanted_bytes, local_bytes = local_bytes, max(LOCAL_BYTES_MIN, min(most_bytes, memory.available_bytes * 7 // 8))

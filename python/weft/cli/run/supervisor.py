@@ -54,7 +54,7 @@ class Supervisor:
         self._outage = OutageNotice(timeout_s, lambda line: click.echo(line, err=True), self._kill)
         self._pager = PagerChannel(sizes)
         self._places = Places(cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use)
-        self._budget = BudgetKeeper(sizes.local_bytes, self._use, self._pager.send, may_grow=sizes.may_grow)
+        self._budget = BudgetKeeper(sizes, self._use, self._pager.send)
         self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, warn)
         self._oom_watch = OomWatch(sizes.local_bytes, lambda: self._use().managed_bytes())
         self._heap_limits = HeapLimits()
@@ -81,6 +81,7 @@ class Supervisor:
         watches: dict[str, Callable[[threading.Event], None]] = {
             "processes": self._budget.watch_processes,
             "pressure": self._budget.watch_pressure,
+            "other jobs": self._budget.watch_other_jobs,
             "unpaged": self._warn_of_unpaged,
             "OOM": partial(self._oom_watch.watch, self._watchdog),
             "runtimes": self._heap_limits.watch,
@@ -104,6 +105,7 @@ class Supervisor:
             warn(advice)
 
     def __enter__(self) -> Self:
+        self._budget.join_cgroup()
         return self
 
     def __exit__(
@@ -116,6 +118,7 @@ class Supervisor:
         for thread in self._threads:
             thread.join(max(0.0, ended_s + _END_S - time.monotonic()))
         self._pager.close()
+        self._budget.leave_cgroup()
         if self._watchdog is not None:
             self._watchdog.cancel()
         if error is None:

@@ -50,10 +50,16 @@ class Overflow:
     """
 
     def __init__(self, local_bytes: int) -> None:
-        self._local_bytes = local_bytes
+        self.local_bytes = local_bytes
+        """It changes with the job's share of its cgroup."""
         self._working_bytes = local_bytes // _FLOOR_PART
-        self._restored_pages = 0
-        self.limit_bytes = local_bytes
+        self._restored_pages = self._held_bytes = 0
+
+    @property
+    def limit_bytes(self) -> int:
+        """At least `local_bytes`."""
+        wanted_bytes = max(self.local_bytes, self._held_bytes + self._working_bytes if self._held_bytes else 0)
+        return min(wanted_bytes, _OVERFLOW_TIMES_MAX * self.local_bytes)
 
     def note(self, use: Use) -> None:
         """Take the pager's next report."""
@@ -61,10 +67,8 @@ class Overflow:
         held_bytes = (
             use.stranded_bytes + max(0, use.unpaged_bytes - UNPAGED_ALLOWANCE_BYTES) if use.stranded_bytes else 0
         )
-        if held_bytes + self._working_bytes > self._local_bytes:
-            self._working_bytes = min(self._working_bytes + restored_bytes, self._local_bytes // 2)
+        if held_bytes + self._working_bytes > self.local_bytes:
+            self._working_bytes = min(self._working_bytes + restored_bytes, self.local_bytes // 2)
         else:
-            self._working_bytes = self._local_bytes // _FLOOR_PART
-        self._restored_pages = use.restored_pages
-        wanted_bytes = max(self._local_bytes, held_bytes + self._working_bytes)
-        self.limit_bytes = min(wanted_bytes, _OVERFLOW_TIMES_MAX * self._local_bytes)
+            self._working_bytes = self.local_bytes // _FLOOR_PART
+        self._restored_pages, self._held_bytes = use.restored_pages, held_bytes
