@@ -106,7 +106,20 @@ def main() -> None:
         add_completion(weft)
     # Otherwise Python walks through all imported modules at its end, which takes a fifth of a short command's time.
     atexit.register(gc.freeze)
-    weft(prog_name="weft")
+    if sys.argv[1:2] == ["run"]:
+        _run_as_wrapper()
+    else:
+        weft(prog_name="weft")
+
+
+def _run_as_wrapper() -> None:
+    """`weft run` starts under the limits of its program, which even its imports may exceed."""
+    from weft.cli.run.system_failures import explaining_system_failures
+    from weft.runtime.start_state import prepare_wrapper
+
+    prepare_wrapper()
+    with explaining_system_failures():
+        weft(prog_name="weft")
 
 
 def _open_missing_streams() -> None:

@@ -8,6 +8,7 @@ import os
 import resource
 import signal
 import sys
+import threading
 from collections.abc import MutableMapping
 from contextlib import suppress
 from pathlib import Path
@@ -20,8 +21,23 @@ _IGNORED: Final = frozenset(one for one in signal.valid_signals() if signal.gets
 }
 _CHANGED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD, signal.SIGPIPE, signal.SIGXFSZ)
 """The signals whose disposition Python or a wrapper sets."""
-_OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)
-"""The user's limit, before a connection to the cluster raises it."""
+_LIFTED: Final = (resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_FSIZE, resource.RLIMIT_NPROC)
+_LIMITS: Final = {kind: resource.getrlimit(kind) for kind in (resource.RLIMIT_NOFILE, *_LIFTED)}
+"""The user's limits. A connection to the cluster raises that of open files."""
+_STACK_BYTES: Final = 8 << 20
+
+
+def prepare_wrapper() -> None:
+    """Free this process from settings that are meant for its program. Call this first."""
+    keep_child_statuses()
+    if signal.SIGINT not in _IGNORED:
+        # Until the program runs, Ctrl-C kills this process as it would kill the program.
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    for kind in _LIFTED:
+        with suppress(ValueError, OSError):
+            resource.setrlimit(kind, (_LIMITS[kind][1],) * 2)
+    # The default is `ulimit -s`, which scientific programs set to many gigabytes.
+    threading.stack_size(_STACK_BYTES)
 
 
 def keep_child_statuses() -> None:
@@ -41,8 +57,6 @@ def restore_locale(env: MutableMapping[str, str]) -> None:
 
 def restore_before_exec() -> None:
     """Restore the limits, standard streams and signals, in the child that is about to execute the program."""
-    with suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, _OPEN_FILES)
     for descriptor, stream in enumerate((sys.__stdin__, sys.__stdout__, sys.__stderr__)):
         if stream is None:
             # It was closed, and the command line has opened /dev/null in its place.
@@ -51,3 +65,6 @@ def restore_before_exec() -> None:
     for number in _CHANGED:
         signal.signal(number, signal.SIG_IGN if number in _IGNORED else signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, _BLOCKED)
+    for kind, limits in _LIMITS.items():
+        with suppress(ValueError, OSError):
+            resource.setrlimit(kind, limits)

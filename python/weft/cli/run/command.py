@@ -13,22 +13,24 @@ from weft.cli.connection import PATIENCE_S, coordinator_option, patience_for, re
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.job.description import read_job
 from weft.cli.run.job_sizes import JobSizes
+from weft.cli.run.messages import warn
 from weft.cli.run.outage_notice import OUTAGE_TIMEOUT_S
 from weft.cli.run.preload_library import run_by_library
 from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone, without_other_jobs
 from weft.cli.run.swap import find_swap_obstacle, run_by_swap
+from weft.cli.run.system_failures import find_system_obstacle
 from weft.cli.run.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
 from weft.client import connect
+from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size
 from weft.runtime.container import in_container
-from weft.runtime.start_state import keep_child_statuses
 
 _ALONE: Final = (
-    "weft: no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
+    "no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
     "0` to skip this check"
 )
 
@@ -87,13 +89,15 @@ def run(
     are only compressed. Weft uses an LD_PRELOAD library where possible, and otherwise kernel swap, which needs root.
     Exits with the program's status.
     """
-    keep_child_statuses()
+    raise_open_files_limit()
+    if (shortage := find_system_obstacle()) is not None:
+        raise CommandFailed(shortage)
     found = shutil.which(command[0])
     if found is None:
         raise CommandFailed(f"program {command[0]!r} not found")
     chosen, reason = _choose(Path(found), way)
     if verbose:
-        click.echo(f"weft: {reason}", err=True)
+        warn(reason)
     with failures_as_sentences():
         # Swap mode reserves all of --remote at once, so the whole pool is no default for it.
         if chosen == "library" and (job := read_job(os.environ, coordinator)) is not None:
@@ -103,7 +107,7 @@ def run(
         else:
             url, sizes = _plan(coordinator, local, remote, replicas, may_be_alone=chosen == "library")
     if verbose:
-        click.echo(f"weft: {sizes.describe()}", err=True)
+        warn(sizes.describe())
     region = f"run/{_plain(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
     if chosen == "library":
         run_by_library(
@@ -139,10 +143,10 @@ def _plan(
             is_wanted = coordinator is not None or remote is not None or replicas > 1
             if is_wanted or not may_be_alone or config.names_coordinator(os.environ):
                 raise
-            click.echo(_ALONE, err=True)
+            warn(_ALONE)
             return None, plan_sizes_alone(local)
         if lack is not None:
-            click.echo(f"weft: {lack}", err=True)
+            warn(lack)
         return ",".join(cluster.urls), sizes
 
 
@@ -156,7 +160,7 @@ def _plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int)
     lent_bytes = {str(member.node_id): max(member.lend_bytes, member.lend_bytes_max) for member in members}
     sizes, lack = planned.plan(lent_bytes, remote, replicas)
     if lack is not None and planned.tasks.is_first:
-        click.echo(f"weft: {lack}", err=True)
+        warn(lack)
     return url if sizes.remote_bytes else None, sizes
 
 

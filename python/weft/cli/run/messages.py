@@ -1,11 +1,15 @@
-"""Prints the messages of a job that is running."""
+"""Prints the messages of `weft run`."""
 
-from contextlib import suppress
+import io
+import sys
 
 import click
 
 
 def warn(message: str) -> None:
     """Print a message. A standard error that is closed or full must not stop the job."""
-    with suppress(OSError):
+    try:
         click.echo(f"weft: {message}", err=True)
+    except OSError:
+        # Python would flush the stream again at its exit, and replace the job's status with 120.
+        sys.stderr = io.StringIO()

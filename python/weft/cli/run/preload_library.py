@@ -8,12 +8,11 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Final
 
-import click
-
 from weft import config
 from weft.cli.failure import failures_as_sentences
 from weft.cli.run import program
 from weft.cli.run.heap_limits import dask_overrides
+from weft.cli.run.messages import warn
 from weft.cli.run.registration_caches import registration_cache_overrides
 from weft.cli.run.single_copy import single_copy_overrides
 from weft.cli.run.sizes import Sizes, is_cgroup_limit
@@ -64,14 +63,10 @@ def run_by_library(
         supervisor.explain(ending.status)
     if ending.status == 0 and supervisor.has_lost_page:
         # In a system call, a lost page gives EFAULT or a short count. A script may also ignore a killed step.
-        click.echo(
-            "weft: the program exited with 0 after it had needed a lost page; do not trust its results", err=True
-        )
+        warn("the program exited with 0 after it had needed a lost page; do not trust its results")
         ending = Ending(_LOST_PAGE)
     if ending.status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
-        click.echo(
-            "weft: `weft run --replicas 2` stores each page on two machines, and survives the failure of one", err=True
-        )
+        warn("`weft run --replicas 2` stores each page on two machines, and survives the failure of one")
     return ending
 
 

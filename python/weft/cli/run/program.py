@@ -52,6 +52,11 @@ def run(
         os.close(release)
         _become(command, prepare, parent, held)
     os.close(held)
+    try:
+        Path.cwd()
+    except OSError:
+        # A shell among the helpers would complain that its directory is deleted.
+        os.chdir("/")
     with open(release, "wb", buffering=0) as releasing, contextlib.closing(SignalRelay(child, place)) as relay:  # noqa: PTH123
         started()
         background = Background(child, frozenset(children(parent)) - relay.own_processes - {child}, relay, on_stop)

@@ -4,12 +4,12 @@ import os
 from contextlib import closing, suppress
 from typing import Final
 
-import click
 from msgspec import Struct
 
 from weft.cli.failure import CommandFailed
 from weft.cli.run.claim_board import ClaimBoard
 from weft.cli.run.limiting_cgroups import find_limiting_cgroups
+from weft.cli.run.messages import warn
 from weft.client import Cluster
 from weft.dataplane import MachineMemory, measure_memory
 from weft.model.sizes import format_size, parse_size
@@ -128,11 +128,10 @@ def plan_local(local: str | None, *, owns_cgroup: bool = True) -> int:
     if local_bytes > most_bytes:
         # The program would be OOM-killed before its first page is evicted.
         wanted_bytes, local_bytes = local_bytes, max(LOCAL_BYTES_MIN, min(most_bytes, memory.available_bytes * 7 // 8))
-        click.echo(
-            f"weft: --local is {format_size(wanted_bytes)}, but this machine or cgroup has "
+        warn(
+            f"--local is {format_size(wanted_bytes)}, but this machine or cgroup has "
             f"{format_size(memory.total_bytes)}, and a job needs 1.1 times --local plus {format_size(_RUN_BYTES)}; "
-            f"using {format_size(local_bytes)}",
-            err=True,
+            f"using {format_size(local_bytes)}"
         )
     if local_bytes < LOCAL_BYTES_MIN:
         raise CommandFailed(f"--local is {format_size(local_bytes)}; the minimum is {format_size(LOCAL_BYTES_MIN)}")

@@ -29,11 +29,15 @@ from weft.cli.run.supervision.places import Places
 from weft.cli.run.supervision.summary import Summary
 from weft.cli.run.supervision.use import Use
 from weft.cli.run.supervision.watchdog import Watchdog
+from weft.cli.run.system_failures import describe_system_failure
 from weft.cli.run.unserved_memory import find_unserved
 from weft.client import Cluster, JobUse
-from weft.client.open_files_limit import raise_open_files_limit
 from weft.coordinator_client.type_info import prepared
+from weft.model.errors import BadArgument
 
+_SHORTAGES: Final = (OSError, MemoryError, BadArgument)
+"""`measure_memory` raises the last if it cannot open a file."""
+_RETRY_S: Final = 0.5
 _END_S: Final = 10.0
 _LOOK_S: Final = 2.0
 _SILENT_S: Final = 1.0
@@ -72,12 +76,12 @@ class Supervisor:
 
     def start(self) -> None:
         """Begin to serve. The program's process exists already, so it inherits no thread's locks."""
-        raise_open_files_limit()
         self._watchdog = Watchdog(self._pager.socket_name)
         self._pager.send_watchdog(self._watchdog.queue)
         serve = partial(self._pager.serve, self._outage.timeout_s)
         vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "places": self._places.serve}
-        self._threads = [_start_thread(name, partial(self._run_or_kill, work)) for name, work in vital.items()]
+        for name, work in vital.items():
+            self._threads.append(_start_thread(name, partial(self._run_or_kill, work)))
         watches: dict[str, Callable[[threading.Event], None]] = {
             "processes": self._budget.watch_processes,
             "pressure": self._budget.watch_pressure,
@@ -88,7 +92,7 @@ class Supervisor:
             **({"peak": self._peak.sample} if self._is_verbose else {}),
         }
         for name, watch in watches.items():
-            _start_thread(name, partial(watch, self._has_ended))
+            _start_thread(name, partial(self._keep_watching, watch))
 
     def note_stop_signal(self) -> None:
         """Note that the user wants the program to exit."""
@@ -130,11 +134,21 @@ class Supervisor:
         """Run something without which the job would hang."""
         try:
             work()
-        except OSError as error:
-            warn(f"the job's pager has failed: {error}")
+        except BaseException as error:  # A panic in Rust is no `Exception`.
+            if (description := describe_system_failure(error)) is None:
+                raise
+            warn(f"the job's pager has failed: {description}")
         finally:
             if not self._has_ended.is_set():
                 self._kill()
+
+    def _keep_watching(self, watch: Callable[[threading.Event], None]) -> None:
+        """Run a sampler again after it has failed for lack of descriptors or memory."""
+        while not self._has_ended.is_set():
+            with suppress(*_SHORTAGES):
+                return watch(self._has_ended)
+            self._has_ended.wait(_RETRY_S)
+        return None
 
     def _kill(self) -> None:
         self._was_killed = True
@@ -171,10 +185,12 @@ class Supervisor:
 
     def _note(self, use: Use) -> None:
         self._last_use, self._use_expires_s = use, float("inf")
-        self._budget.note(use)
+        with suppress(*_SHORTAGES):
+            self._budget.note(use)
         self._places.report(use)
         self._outage.check(time.monotonic())
-        self._summary.note(use, time.monotonic())
+        with suppress(*_SHORTAGES):
+            self._summary.note(use, time.monotonic())
 
     def _use(self) -> Use:
         is_current = time.monotonic() < self._use_expires_s
