@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from tests.process.conftest import PROGRAMS, lines_of_program
+from tests.process.run.filling_programs import FILL_UNPAGED
 from tests.process.run.test_gate import WITHOUT_PRIVILEGES
 from tests.process.run.test_gate import pytestmark as of_gate
 from tests.process.run.test_preload import WHOLE_S
@@ -35,14 +36,24 @@ def finish(job, status=0):
 
 @pytest.fixture
 def in_200_mib(pool):
+    yield from enter_cgroup(pool, 200 << 20)
+
+
+@pytest.fixture
+def in_400_mib(pool):
+    pool.lend("larger", 1024)
+    yield from enter_cgroup(pool, 400 << 20)
+
+
+def enter_cgroup(pool, size):
     """The command that enters a cgroup of that size."""
     if os.geteuid() != 0:
         pytest.skip("needs root for a cgroup")
     pool.lend("large", 512)
     group = new_group(f"weft-test-{os.getpid()}")
-    group.make(200 << 20)
+    group.make(size)
     # Other tests add swap areas, and `make` prepares a group for them.
-    for name, value in [("swappiness", 0), ("oom_control", 0), ("swap.max", 0), ("max", 200 << 20), ("high", "max")]:
+    for name, value in [("swappiness", 0), ("oom_control", 0), ("swap.max", 0), ("max", size), ("high", "max")]:
         if (path := group.folder / f"memory.{name}").exists():
             path.write_text(str(value))
     yield f"echo $$ >{group.folder}/cgroup.procs"
@@ -74,6 +85,32 @@ def test_job_of_the_readme_is_rescued(pool, in_200_mib):
     assert "0.5" in finish(start(pool, "", *command, first=in_200_mib))
 
 
+def test_jobs_that_start_together_share_their_cgroup(pool, in_400_mib):
+    code = FILL.format(250) + "assert data.count(data[: 1 << 20]) == 250"
+    jobs = [start(pool, "", sys.executable, "-c", code, first=in_400_mib) for _ in range(3)]
+    for job in jobs:
+        finish(job)
+
+
+# It reads its memory until the file exists, and then until most of its memory is local again.
+HOLD = """
+print("full", flush=True)
+resident_mib = lambda: int(open("/proc/self/statm").read().split()[1]) >> 8
+while not os.path.exists(sys.argv[1]):
+    __import__("time").sleep(0.05)
+while resident_mib() < 220:
+    assert data.count(data[: 1 << 20]) == 320
+"""
+
+
+def test_late_job_gets_a_share_of_a_full_cgroup_and_returns_it(pool, in_400_mib, tmp_path):
+    first = start(pool, "", sys.executable, "-c", FILL.format(320) + HOLD, str(tmp_path / "done"), first=in_400_mib)
+    first.line_with("full", WHOLE_S)
+    finish(start(pool, "", sys.executable, "-c", FILL.format(250), first=in_400_mib))
+    (tmp_path / "done").touch()
+    finish(first)
+
+
 def test_local_equal_to_the_cgroups_limit_is_lowered(pool, in_200_mib):
     (warning,) = finish(start(pool, "--local 200MiB", sys.executable, "-c", FILL.format(256), first=in_200_mib))
     assert "--local is 200.0 MiB, but this machine or cgroup has 200.0 MiB" in warning
@@ -84,17 +121,6 @@ def test_program_is_paged_under_a_limit_on_its_address_space(pool):
     assert any("pages were evicted" in line for line in finish(job))
 
 
-# It is slow enough to be sampled: it waits until the threads of `weft run` have read /proc a few more times.
-FILL_UNPAGED = """
-import mmap, os, time
-reads = lambda: int(open(f"/proc/{os.getppid()}/io").read().split()[5])
-code = mmap.mmap(-1, 400 << 20, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC)
-for step in range(400):
-    code.write(bytes(1 << 20))
-    before = reads()
-    while step == 100 and reads() < before + 200:
-        time.sleep(0.05)
-"""
 UNPAGED = r"OOM-killed.* python\S* had [\d.]+ MiB that could not be paged: .*executable.*--swap"
 
 

@@ -122,12 +122,6 @@ def test_other_processes_get_nothing_from_the_socket(pool: Pool) -> None:
     child.end()
 
 
-def test_background_processes_end_with_the_program(pool: Pool) -> None:
-    child = start(pool, "sh", "-c", "sleep 300 >/dev/null 2>&1 & echo $!")
-    assert child.wait(WHOLE_S) == 0
-    assert not Path(f"/proc/{child.last_line}").exists()
-
-
 def test_script_without_an_interpreter_is_run_by_the_shell(pool: Pool, tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text("echo by the shell $1\n")

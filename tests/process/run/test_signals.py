@@ -1,5 +1,6 @@
 """`weft run` and `weft job` deliver each signal to the program once, whoever else received it."""
 
+import ctypes
 import os
 import signal
 import subprocess
@@ -20,13 +21,14 @@ WRAPPERS = {
 }
 PROGRAM = """
 import os, signal, sys
-awaited = {signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGWINCH}
+awaited = signal.valid_signals() - {signal.SIGCONT}
 signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
 if sys.argv[1:]:
     os.setpgid(0, 0)
 print("ready", flush=True)
 while True:
-    print(signal.Signals(signal.sigwaitinfo(awaited).si_signo).name, flush=True)
+    arrived = signal.sigwaitinfo(awaited)
+    print(signal.Signals(arrived.si_signo).name, *[arrived.si_status] * (arrived.si_code < 0), flush=True)
 """
 
 
@@ -44,9 +46,9 @@ class Wrapped:
         return self.process.stdout.readline().strip()
 
     def further_signals(self) -> list[str]:
-        """What the program receives before a SIGWINCH, which the wrapper takes last of all pending signals."""
-        os.kill(self.pid, signal.SIGWINCH)
-        return list(iter(self.next_line, "SIGWINCH"))
+        """What the program receives before a SIGRTMAX, which the wrapper takes last of all pending signals."""
+        os.kill(self.pid, signal.SIGRTMAX)
+        return list(iter(self.next_line, "SIGRTMAX"))
 
     def stop(self) -> None:
         os.kill(self.pid, signal.SIGSTOP)
@@ -70,6 +72,40 @@ def test_signal_arrives_once_however_it_is_sent(wrapped: Wrapped) -> None:
         for send in (os.killpg, os.kill, os.killpg):
             send(wrapped.pid, number)
             assert (wrapped.next_line(), wrapped.further_signals()) == (number.name, [])
+
+
+def test_every_catchable_signal_arrives_once(wrapped: Wrapped) -> None:
+    numbers = set(signal.Signals) - {signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGRTMAX}
+    for send in (os.kill, os.killpg):
+        for number in sorted(numbers):
+            send(wrapped.pid, number)
+            assert wrapped.next_line() == number.name
+        assert wrapped.further_signals() == []
+
+
+def test_real_time_signals_keep_their_count_and_values(wrapped: Wrapped) -> None:
+    for send in (os.kill, os.killpg):
+        for _ in range(20):
+            send(wrapped.pid, signal.SIGRTMIN)
+        assert wrapped.further_signals() == ["SIGRTMIN"] * 20
+    for value in range(3):
+        ctypes.CDLL(None).sigqueue(wrapped.pid, signal.SIGRTMIN, ctypes.c_long(value))
+    assert wrapped.further_signals() == ["SIGRTMIN 0", "SIGRTMIN 1", "SIGRTMIN 2"]
+
+
+@pytest.mark.parametrize("wrapper", WRAPPERS)
+@pytest.mark.parametrize(
+    ("send", "number", "status"),
+    [(os.killpg, signal.SIGINT, -signal.SIGINT), (os.kill, signal.SIGINT, 130), (os.killpg, signal.SIGTERM, 143)],
+)
+def test_wrapper_dies_only_of_a_sigint_to_the_group(wrapper: str, send, number: int, status: int) -> None:
+    program = ["env", "--default-signal", "sh", "-c", "echo; exec sleep 300"]
+    command = [sys.executable, "-c", f"import os, sys; {WRAPPERS[wrapper]}", *program]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, process_group=0) as process:
+        process.stdout.readline()
+        wait_until(lambda: len(list(descendants(process.pid))) == 2)
+        send(process.pid, number)
+        assert process.wait(DEADLINE_S) == status
 
 
 def test_signal_to_every_process_arrives_once(wrapped: Wrapped) -> None:
