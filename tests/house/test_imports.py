@@ -12,8 +12,8 @@ PACKAGE = Path(__file__).parents[2] / "python" / "weft"
 TABLE = tomllib.loads((Path(__file__).parent / "imports.toml").read_text())
 ALLOWED: dict[str, list[str]] = TABLE["packages"]
 FILES = sorted(PACKAGE.rglob("*.py"))
-OTHER_PROGRAMS_VARIABLES = {"LD_PRELOAD", "NOTIFY_SOCKET", "SUDO_USER", "USER", "XDG_CONFIG_HOME"}
-"""Those of systemd, desktops and the loader, which nobody sets for Weft."""
+OTHER_PROGRAMS_VARIABLES = {"LC_CTYPE", "LD_PRELOAD", "NOTIFY_SOCKET", "SUDO_USER", "USER", "XDG_CONFIG_HOME"}
+"""Those of systemd, desktops, the C library and the loader, which nobody sets for Weft."""
 READ_DIRECTLY = re.compile(r"\benv(?:iron)?(?:\.get\(|\[)\"?(\w+)")
 
 

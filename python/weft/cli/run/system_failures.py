@@ -78,7 +78,7 @@ def explaining_system_failures() -> Iterator[None]:
 
 
 def _advise_on_files() -> str:
-    return f"raise {_name_limits(_FILE_LIMITS)}. `weft run` needs 64 files, and more for each process"
+    return f"raise {_name_limits(_FILE_LIMITS)}. `weft run` needs 80 files, and five for each process"
 
 
 def _name_limits(limits: dict[str, tuple[int, int]]) -> str:
