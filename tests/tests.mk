@@ -159,9 +159,10 @@ test-rdma: build  ## real verbs in guests whose kernel has RDMA in software: lan
 	@$(PYTHON) -m tests.hardware.rdma_guests $$(sed -n 's/.*Executable.*(\(.*\))/\1/p' $(BUILD)/soft_roce.log)
 	@$(PYTHON) -m tests.hardware.mpi_over_rdma
 
-test-zswap: build  ## weft run --swap with and without zswap, in a guest with cgroup v2
+test-zswap: build  ## weft run in a guest with cgroup v2: shared cgroups, OOM kills, and --swap with and without zswap
 	@$(SET_UP) tools guests modules
 	@$(call PRECOMPILE,benches)
+	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.jobs_in_cgroup_v2
 	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.swap_behind_zswap
 
 test-kernels: build  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks gate sweep" select
