@@ -3,7 +3,6 @@
 import os
 import secrets
 import shutil
-import sys
 from pathlib import Path
 from typing import Final
 
@@ -14,12 +13,15 @@ from weft.cli.connection import PATIENCE_S, coordinator_option, patience_for, re
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.job.description import read_job
 from weft.cli.run.job_sizes import JobSizes
+from weft.cli.run.messages import warn
 from weft.cli.run.outage_notice import OUTAGE_TIMEOUT_S
 from weft.cli.run.preload_library import run_by_library
-from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone
+from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone, without_other_jobs
 from weft.cli.run.swap import find_swap_obstacle, run_by_swap
+from weft.cli.run.system_failures import find_system_obstacle
 from weft.cli.run.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
 from weft.client import connect
+from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
@@ -28,7 +30,7 @@ from weft.model.sizes import parse_size
 from weft.runtime.container import in_container
 
 _ALONE: Final = (
-    "weft: no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
+    "no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
     "0` to skip this check"
 )
 
@@ -39,7 +41,7 @@ _ALONE: Final = (
     "--local",
     metavar="SIZE",
     help="Local memory limit; by default half of the free memory, or nearly all of it in a cgroup with a memory limit "
-    "or under `weft job`.",
+    "or under `weft job`. Jobs without this option share their cgroup.",
 )
 @click.option(
     "--remote",
@@ -56,6 +58,13 @@ _ALONE: Final = (
     metavar="SECONDS",
     help="How long to wait for remote memory that is unreachable. Memory that is known to be lost fails at once.",
 )
+@click.option(
+    "--wait-all",
+    "waits_for_all",
+    is_flag=True,
+    help="Serve the job until its last process has exited, as for a daemon. By default, processes that outlive the "
+    "program may finish their work, and idle ones are killed.",
+)
 @click.option("--library", "way", flag_value="library", help="Force LD_PRELOAD mode.")
 @click.option("--swap", "way", flag_value="swap", help="Force kernel swap mode. Needs root.")
 @click.option(
@@ -68,6 +77,7 @@ def run(
     remote: str | None,
     replicas: int,
     outage_timeout: int,
+    waits_for_all: bool,
     way: str | None,
     verbose: bool,
     coordinator: str | None,
@@ -79,30 +89,41 @@ def run(
     are only compressed. Weft uses an LD_PRELOAD library where possible, and otherwise kernel swap, which needs root.
     Exits with the program's status.
     """
+    raise_open_files_limit()
+    if (shortage := find_system_obstacle()) is not None:
+        raise CommandFailed(shortage)
     found = shutil.which(command[0])
     if found is None:
         raise CommandFailed(f"program {command[0]!r} not found")
     chosen, reason = _choose(Path(found), way)
     if verbose:
-        click.echo(f"weft: {reason}", err=True)
+        warn(reason)
     with failures_as_sentences():
         # Swap mode reserves all of --remote at once, so the whole pool is no default for it.
         if chosen == "library" and (job := read_job(os.environ, coordinator)) is not None:
-            planned = JobSizes(os.environ, job, measure_memory(), local)
+            planned = JobSizes(os.environ, job, without_other_jobs(measure_memory()), local)
             click.get_current_context().with_resource(planned.capping_lender())
             url, sizes = _plan_in_job(planned, job.coordinator, remote, replicas)
         else:
             url, sizes = _plan(coordinator, local, remote, replicas, may_be_alone=chosen == "library")
     if verbose:
-        click.echo(f"weft: {sizes.describe()}", err=True)
+        warn(sizes.describe())
     region = f"run/{_plain(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
     if chosen == "library":
-        sys.exit(run_by_library(url, region, command, sizes, is_verbose=verbose, outage_timeout_s=outage_timeout))
+        run_by_library(
+            url,
+            region,
+            command,
+            sizes,
+            is_verbose=verbose,
+            outage_timeout_s=outage_timeout,
+            waits_for_all=waits_for_all,
+        ).exit()
     if url is None:
         raise CommandFailed(
             f"--remote 0 leaves nothing to swap to, and only the LD_PRELOAD library compresses; {reason}"
         )
-    sys.exit(run_by_swap(url, region, command, sizes, outage_timeout))
+    run_by_swap(url, region, command, sizes, outage_timeout, waits_for_all=waits_for_all).exit()
 
 
 def _plan(
@@ -122,24 +143,24 @@ def _plan(
             is_wanted = coordinator is not None or remote is not None or replicas > 1
             if is_wanted or not may_be_alone or config.names_coordinator(os.environ):
                 raise
-            click.echo(_ALONE, err=True)
+            warn(_ALONE)
             return None, plan_sizes_alone(local)
         if lack is not None:
-            click.echo(f"weft: {lack}", err=True)
+            warn(lack)
         return ",".join(cluster.urls), sizes
 
 
 def _plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int) -> tuple[str | None, Sizes]:
     """The same with the pool of `weft job`."""
     if remote is not None and parse_size(remote) == 0:
-        return None, Sizes(local_bytes=planned.local_bytes, remote_bytes=0, replicas=1)
+        return None, planned.plan_alone()
     with connect(url, patience_s=PATIENCE_S) as cluster:
         members = cluster.describe().members
     # What they offer now may still be low because of the job's previous program.
     lent_bytes = {str(member.node_id): max(member.lend_bytes, member.lend_bytes_max) for member in members}
     sizes, lack = planned.plan(lent_bytes, remote, replicas)
     if lack is not None and planned.tasks.is_first:
-        click.echo(f"weft: {lack}", err=True)
+        warn(lack)
     return url if sizes.remote_bytes else None, sizes
 
 

@@ -8,12 +8,11 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Final
 
-import click
-
 from weft import config
 from weft.cli.failure import failures_as_sentences
 from weft.cli.run import program
 from weft.cli.run.heap_limits import dask_overrides
+from weft.cli.run.messages import warn
 from weft.cli.run.registration_caches import registration_cache_overrides
 from weft.cli.run.single_copy import single_copy_overrides
 from weft.cli.run.sizes import Sizes, is_cgroup_limit
@@ -21,6 +20,7 @@ from weft.cli.run.supervisor import Supervisor
 from weft.cli.run.unservable_programs import LIBRARY, needs_gate
 from weft.client import connect
 from weft.dataplane import measure_memory
+from weft.runtime.wrapped_program import Ending
 
 # What a shell returns for a program that touched a lost page.
 _LOST_PAGE: Final = 128 + signal.SIGBUS
@@ -34,8 +34,9 @@ def run_by_library(
     *,
     is_verbose: bool,
     outage_timeout_s: float = 0.0,
-) -> int:
-    """Run the program and return its status. `region` begins the names of its memory on other machines.
+    waits_for_all: bool = False,
+) -> Ending:
+    """Run the program and return how it has ended. `region` begins the names of its memory on other machines.
 
     Without a coordinator, all of its memory stays on this machine, compressed as far as it must be.
     """
@@ -53,21 +54,21 @@ def run_by_library(
             **needed,
             **(dask_overrides(os.environ) if is_cgroup_limit(measure_memory()) else {}),
         }
-        status = program.run(
-            command, lambda: os.environ.update(environment), supervisor.start, on_stop=supervisor.note_stop_signal
+        ending = program.run(
+            command,
+            lambda: os.environ.update(environment),
+            supervisor.start,
+            on_stop=supervisor.note_stop_signal,
+            waits_for_all=waits_for_all,
         )
-        supervisor.explain(status)
-    if status == 0 and supervisor.has_lost_page:
+        supervisor.explain(ending.status)
+    if ending.status == 0 and supervisor.has_lost_page:
         # In a system call, a lost page gives EFAULT or a short count. A script may also ignore a killed step.
-        click.echo(
-            "weft: the program exited with 0 after it had needed a lost page; do not trust its results", err=True
-        )
-        status = _LOST_PAGE
-    if status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
-        click.echo(
-            "weft: `weft run --replicas 2` stores each page on two machines, and survives the failure of one", err=True
-        )
-    return status
+        warn("the program exited with 0 after it had needed a lost page; do not trust its results")
+        ending = Ending(_LOST_PAGE)
+    if ending.status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
+        warn("`weft run --replicas 2` stores each page on two machines, and survives the failure of one")
+    return ending
 
 
 def _gate_variables() -> dict[str, str]:

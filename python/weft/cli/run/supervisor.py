@@ -17,9 +17,10 @@ import msgspec
 from weft.cli.run.heap_limits import HeapLimits
 from weft.cli.run.job_peak import JobPeak
 from weft.cli.run.job_use import command_line, job_use
+from weft.cli.run.messages import warn
 from weft.cli.run.oom_kills import OomWatch
 from weft.cli.run.outage_notice import OutageNotice
-from weft.cli.run.program import descendants
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.supervision.budget_keeper import BudgetKeeper
 from weft.cli.run.supervision.excess import describe_excess, describe_unpaged, is_exceeded_by_unpaged
@@ -28,11 +29,15 @@ from weft.cli.run.supervision.places import Places
 from weft.cli.run.supervision.summary import Summary
 from weft.cli.run.supervision.use import Use
 from weft.cli.run.supervision.watchdog import Watchdog
+from weft.cli.run.system_failures import describe_system_failure
 from weft.cli.run.unserved_memory import find_unserved
 from weft.client import Cluster, JobUse
-from weft.client.open_files_limit import raise_open_files_limit
 from weft.coordinator_client.type_info import prepared
+from weft.model.errors import BadArgument
 
+_SHORTAGES: Final = (OSError, MemoryError, BadArgument)
+"""`measure_memory` raises the last if it cannot open a file."""
+_RETRY_S: Final = 0.5
 _END_S: Final = 10.0
 _LOOK_S: Final = 2.0
 _SILENT_S: Final = 1.0
@@ -53,8 +58,8 @@ class Supervisor:
         self._outage = OutageNotice(timeout_s, lambda line: click.echo(line, err=True), self._kill)
         self._pager = PagerChannel(sizes)
         self._places = Places(cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use)
-        self._budget = BudgetKeeper(sizes.local_bytes, self._use, self._pager.send, may_grow=sizes.may_grow)
-        self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, _warn)
+        self._budget = BudgetKeeper(sizes, self._use, self._pager.send)
+        self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, warn)
         self._oom_watch = OomWatch(sizes.local_bytes, lambda: self._use().managed_bytes())
         self._heap_limits = HeapLimits()
         self._peak = JobPeak(lambda: self._summary.has_evicted)
@@ -71,23 +76,24 @@ class Supervisor:
         return f"{pager.socket_name} {pager.token} {sizes.local_bytes} {sizes.remote_bytes} {pager.socket_path}".strip()
 
     def start(self) -> None:
-        """Begin to serve. The program runs already, so it keeps the user's limit of open files."""
-        raise_open_files_limit()
+        """Begin to serve. The program's process exists already, so it inherits no thread's locks."""
         self._watchdog = Watchdog(self._pager.socket_name, self._pager.socket_path)
         self._pager.send_watchdog(self._watchdog.queue)
         serve = partial(self._pager.serve, self._outage.timeout_s)
         vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "places": self._places.serve}
-        self._threads = [_start_thread(name, partial(self._run_or_kill, work)) for name, work in vital.items()]
+        for name, work in vital.items():
+            self._threads.append(_start_thread(name, partial(self._run_or_kill, work)))
         watches: dict[str, Callable[[threading.Event], None]] = {
             "processes": self._budget.watch_processes,
             "pressure": self._budget.watch_pressure,
+            "other jobs": self._budget.watch_other_jobs,
             "unpaged": self._warn_of_unpaged,
             "OOM": partial(self._oom_watch.watch, self._watchdog),
             "runtimes": self._heap_limits.watch,
             **({"peak": self._peak.sample} if self._is_verbose else {}),
         }
         for name, watch in watches.items():
-            _start_thread(name, partial(watch, self._has_ended))
+            _start_thread(name, partial(self._keep_watching, watch))
 
     def note_stop_signal(self) -> None:
         """Note that the user wants the program to exit."""
@@ -101,9 +107,10 @@ class Supervisor:
         has_failed = status not in (0, 128 + signal.SIGINT, 128 + signal.SIGTERM) and not self.has_lost_page
         advice = self._heap_limits.describe(self._sizes.local_bytes + self._sizes.remote_bytes)
         if advice is not None and self._sizes.remote_bytes and (has_failed or self._is_verbose):
-            _warn(advice)
+            warn(advice)
 
     def __enter__(self) -> Self:
+        self._budget.join_cgroup()
         return self
 
     def __exit__(
@@ -116,22 +123,33 @@ class Supervisor:
         for thread in self._threads:
             thread.join(max(0.0, ended_s + _END_S - time.monotonic()))
         self._pager.close()
+        self._budget.leave_cgroup()
         if self._watchdog is not None:
             self._watchdog.cancel()
         if error is None:
             self._summary.conclude(ended_s, is_verbose=self._is_verbose)
             if self._is_verbose and not self._summary.has_evicted:
-                _warn(self._peak.describe(self._summary.peak_bytes, self._sizes.local_bytes))
+                warn(self._peak.describe(self._summary.peak_bytes, self._sizes.local_bytes))
 
     def _run_or_kill(self, work: Callable[[], None]) -> None:
         """Run something without which the job would hang."""
         try:
             work()
-        except OSError as error:
-            _warn(f"the job's pager has failed: {error}")
+        except BaseException as error:  # A panic in Rust is no `Exception`.
+            if (description := describe_system_failure(error)) is None:
+                raise
+            warn(f"the job's pager has failed: {description}")
         finally:
             if not self._has_ended.is_set():
                 self._kill()
+
+    def _keep_watching(self, watch: Callable[[threading.Event], None]) -> None:
+        """Run a sampler again after it has failed for lack of descriptors or memory."""
+        while not self._has_ended.is_set():
+            with suppress(*_SHORTAGES):
+                return watch(self._has_ended)
+            self._has_ended.wait(_RETRY_S)
+        return None
 
     def _kill(self) -> None:
         self._was_killed = True
@@ -164,14 +182,16 @@ class Supervisor:
                 self._use_expires_s = time.monotonic() + _SILENT_S
                 self._summary.note_exit(message["name"], message["evicted_pages"])
             case "exceeded":
-                _warn(describe_excess(message["cause"], message["detail"]))
+                warn(describe_excess(message["cause"], message["detail"]))
 
     def _note(self, use: Use) -> None:
         self._last_use, self._use_expires_s = use, float("inf")
-        self._budget.note(use)
+        with suppress(*_SHORTAGES):
+            self._budget.note(use)
         self._places.report(use)
         self._outage.check(time.monotonic())
-        self._summary.note(use, time.monotonic())
+        with suppress(*_SHORTAGES):
+            self._summary.note(use, time.monotonic())
 
     def _use(self) -> Use:
         is_current = time.monotonic() < self._use_expires_s
@@ -191,7 +211,7 @@ class Supervisor:
             if warning is None and is_exceeded and was_exceeded:
                 warning = describe_unpaged(unpaged_bytes, use.managed_bytes())
             if warning is not None:
-                _warn(warning)
+                warn(warning)
                 return
             was_exceeded = is_exceeded
 
@@ -200,8 +220,3 @@ def _start_thread(name: str, work: Callable[[], None]) -> threading.Thread:
     thread = threading.Thread(target=work, name=f"weft run {name}", daemon=True)
     thread.start()
     return thread
-
-
-def _warn(message: str) -> None:
-    with suppress(OSError):  # A closed standard error must not stop the job.
-        click.echo(f"weft: {message}", err=True)

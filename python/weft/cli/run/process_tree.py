@@ -1,0 +1,34 @@
+"""Lists the processes below a process, and reaps those that this one has adopted."""
+
+import contextlib
+import io
+import os
+from collections.abc import Iterator, Set
+
+
+def descendants(process: int, without: Set[int] = frozenset()) -> Iterator[int]:
+    """All processes below a process, but for those children and what is below them."""
+    # A chain of forks can be deeper than Python's limit on recursion.
+    unvisited = [child for child in reversed(children(process)) if child not in without]
+    while unvisited:
+        yield (child := unvisited.pop())
+        unvisited += reversed(children(child))
+
+
+def children(process: int) -> list[int]:
+    """The children of all its threads. Samplers call this for every process, so it avoids `pathlib` and decoding."""
+    words = list[bytes]()
+    # A process or a thread may have exited, or this kernel does not list children.
+    with contextlib.suppress(OSError):
+        for thread in os.listdir(f"/proc/{process}/task"):  # noqa: PTH208
+            with contextlib.suppress(OSError), io.FileIO(f"/proc/{process}/task/{thread}/children") as file:
+                words += file.readall().split()
+    return list(map(int, words))
+
+
+def reap_orphans(without: Set[int]) -> None:
+    """Take the status of children that have exited, except those. The kernel keeps it until then."""
+    for process in children(os.getpid()):
+        if process not in without:
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(process, os.WNOHANG)
