@@ -1,7 +1,7 @@
 """One job in a process of its own: `python -m benches.far.program JOB MIB MEMORY [...]` prints JSON.
 
 MEMORY is `ordinary`, `limited GROUP SHARE` (ordinary memory in that control group) or
-`region NAME SHARE [reuse]`.
+`region NAME SHARE`.
 """
 
 import json
@@ -20,8 +20,8 @@ def main() -> None:
     name, mib, memory, *where = sys.argv[1:]
     job, size_bytes = JOBS[name], int(mib) << 20
     if memory == "region":
-        region, share, *options = where
-        sample = measured_in(region, size_bytes, float(share), lambda _, words: measure(job, words), options)
+        region, share = where
+        sample = measured_in(region, size_bytes, float(share), lambda _, words: measure(job, words))
         print(json.dumps(sample))
         return
     if memory == "limited":

@@ -1,7 +1,7 @@
 """The memory of a region, as the measuring programs use it."""
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import numpy as np
 
@@ -9,7 +9,6 @@ import weft
 from benches.far.jobs import Words
 
 Sample = dict[str, float]
-REUSE = "reuse"
 
 
 def measured_in(
@@ -17,16 +16,14 @@ def measured_in(
     size_bytes: int,
     share: float,
     measure: Callable[[weft.Attachment, Words], Sample],
-    options: Sequence[str] = (),
 ) -> Sample:
     """What `measure` returns for a region of which only a share may be on this machine at a time.
 
-    What it writes is discarded. It must keep neither the words nor a part of them. The option `reuse` receives pages
-    into the memory of those that have left.
+    What it writes is discarded. It must keep neither the words nor a part of them.
     """
     with weft.connect(os.environ["WEFT_COORDINATOR"]) as cluster:
         region = cluster.region(name, size=size_bytes)
-        attachment = region.attach("exclusive", local=int(size_bytes * share), reuse_pages=REUSE in options)
+        attachment = region.attach("exclusive", local=int(size_bytes * share))
         sample = measure(attachment, attachment.numpy(np.int64))
         attachment.detach(flush=False)
     return sample

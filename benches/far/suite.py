@@ -1,6 +1,6 @@
 """The suite `far`: each job with 100, 75, 50 and 25 % of its peak in local memory, as a ratio to all of it there.
 
-Weft keeps the rest on two lenders, reached over TCP, by default and with `reuse_pages=True`. Linux, with the same limit
+Weft keeps the rest on two lenders, reached over TCP. Linux, with the same limit
 in a control group, swaps it to zram or to a file. Lenders, zram and the job share this machine's CPUs. What this
 machine does not allow is left out, with the reason.
 """
@@ -16,7 +16,6 @@ from pathlib import Path
 
 from benches.far.jobs import JOBS
 from benches.far.memory_limit import control_group
-from benches.far.region import REUSE
 from benches.far.swap import ENDING, file_area, swapped_to, zram_area
 from benches.far.unavailable import if_available
 from benches.rounds import OUT, ProgramKilled, Row, Sample, figure, floor_program, heading, in_turn, measured, show
@@ -38,7 +37,6 @@ TRIES_MAX = 3
 
 REGION = "far"
 WEFT = "weft"
-REUSING = "weft, reuse_pages"
 TRANSFER_BYTES = 64 << 20
 
 Environment = dict[str, str]
@@ -59,12 +57,10 @@ def run() -> list[Row]:
 def _ways(stack: ExitStack, lenders: Environment) -> dict[str, Run]:
     """How memory beyond the limit is kept, as far as this machine allows."""
 
-    def region(*options: str) -> Run:
-        return lambda job, share: _program(
-            "program", job, PEAK_MIB, "region", REGION, share, *options, environment=lenders
-        )
+    def region(job: str, share: float) -> Sample:
+        return _program("program", job, PEAK_MIB, "region", REGION, share, environment=lenders)
 
-    ways: dict[str, Run] = {WEFT: region(), REUSING: region(REUSE)}
+    ways: dict[str, Run] = {WEFT: region}
     area_bytes = 2 * (PEAK_MIB << 20)  # A page that came back keeps its place until the area is half full.
     areas: dict[str, Callable[[], AbstractContextManager[Path]]] = {
         "swap to zram": lambda: zram_area(area_bytes),
@@ -87,13 +83,13 @@ def _compare(job: str, ways: dict[str, Run]) -> list[Row]:
         for share, way in list(rows):
             row = rows[share, way]
             for _ in range(TURNS if row.bound else 1):
-                if way in (WEFT, REUSING):
+                if way == WEFT:
                     # Right before: the machine's speed changes within seconds.
                     local = _program("program", job, PEAK_MIB, "ordinary")
                 try:
                     sample = ways[way](job, share)
                 except ProgramKilled:
-                    if way in (WEFT, REUSING):
+                    if way == WEFT:
                         raise
                     del rows[share, way]
                     break
@@ -119,7 +115,7 @@ def _spread(row: Row) -> str:
 
 
 def _promised(job: str, share: float, way: str) -> str:
-    return SORT_PROMISED.get(share, "") if job == "sort" and way in (WEFT, REUSING) else ""
+    return SORT_PROMISED.get(share, "") if job == "sort" and way == WEFT else ""
 
 
 def _beside_a_file(job: str, rows: dict[tuple[float, str], Row]) -> list[Row]:
@@ -184,18 +180,13 @@ def _walks(lenders: Environment) -> list[Row]:
     rows = {
         "read_gb_per_s": Row("a walk that reads", "GB/s", "≥ 0.29"),
         "changed_gb_per_s": Row("one that changes all", "GB/s", "≥ 0.21"),
-        "read_gb_per_s, reuse": Row("reads, reuse_pages", "GB/s", "≥ 0.29"),
-        "changed_gb_per_s, reuse": Row("changes all, reuse_pages", "GB/s", "≥ 0.21"),
     }
 
     def transfer() -> Sample:
         return dict.fromkeys(rows, floor_program("net", "read", TRANSFER_BYTES, 9, "cubic", 0)["gb_per_s"])
 
     def walks() -> Sample:
-        reusing = _program("walks", REGION, PEAK_MIB, REUSE, environment=lenders)
-        return _program("walks", REGION, PEAK_MIB, environment=lenders) | {
-            f"{key}, {REUSE}": rate for key, rate in reusing.items()
-        }
+        return _program("walks", REGION, PEAK_MIB, environment=lenders)
 
     return in_turn(rows, transfer, walks)
 

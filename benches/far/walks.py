@@ -1,4 +1,4 @@
-"""Walks through a region while pages leave: `python -m benches.far.walks REGION MIB [reuse]` prints JSON.
+"""Walks through a region while pages leave: `python -m benches.far.walks REGION MIB` prints JSON.
 
 A quarter of the region may be in local memory. One walk reads every word, the other changes it, so that each page comes
 and goes. The rates count only what came from the lenders, or went back to them.
@@ -23,10 +23,10 @@ WALKS = 8
 
 
 def main() -> None:
-    name, mib, *options = sys.argv[1:]
+    name, mib = sys.argv[1:]
     # The compressed tier would hold all of this content, and no page would come from a lender.
     os.environ["WEFT_COMPRESSED_TIER"] = "off"
-    print(json.dumps(measured_in(name, int(mib) << 20, 0.25, measure, options)))
+    print(json.dumps(measured_in(name, int(mib) << 20, 0.25, measure)))
 
 
 def measure(attachment: weft.Attachment, words: Words) -> Sample:

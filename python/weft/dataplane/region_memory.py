@@ -89,7 +89,6 @@ class RegionMemory(Closeable):
         rdma: Mapping[str, RdmaRecord] = MappingProxyType({}),
         touch_order: bytes | None = None,
         inline_faults: bool = False,
-        reuse_pages: bool = False,
     ) -> Self:
         """Map the region described by `bands`. `peers` are its lenders' addresses, and `grant` proves the right to use
         it.
@@ -123,7 +122,6 @@ class RegionMemory(Closeable):
             copies=copies,
             touch_order=touch_order,
             inline_faults=inline_faults,
-            reuse_pages=reuse_pages,
             fault_timeout_ms=fault_timeout_ms,
             outage_timeout_ms=round(outage_timeout_s * 1_000),
         )

@@ -109,8 +109,7 @@ impl Window {
     #[staticmethod]
     #[pyo3(signature = (*, region, size_bytes, mode, bands, peers, grant, cluster_id, secret, name, incarnation,
                         congestion=None, fault_timeout_ms=None, outage_timeout_ms=0, near=true, greet=false,
-                        local_bytes=None, replicas=Vec::new(), copies=Vec::new(), touch_order=None, inline_faults=false,
-                        reuse_pages=false))]
+                        local_bytes=None, replicas=Vec::new(), copies=Vec::new(), touch_order=None, inline_faults=false))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn attach_region(
         py: Python<'_>,
@@ -134,7 +133,6 @@ impl Window {
         copies: Vec<LenderRecord>,
         touch_order: Option<&[u8]>,
         inline_faults: bool,
-        reuse_pages: bool,
     ) -> PyResult<Self> {
         let identity = Arc::new(identity(cluster_id, secret, name, incarnation)?);
         let mode = match mode {
@@ -162,7 +160,6 @@ impl Window {
         pager_options.outage_timeout = Duration::from_millis(outage_timeout_ms);
         pager_options.local = local_bytes.map_or(LocalBudget::Share, LocalBudget::Bytes);
         pager_options.inline_faults = inline_faults;
-        pager_options.reuses_pages = reuse_pages;
         if mode != RegionMode::Exclusive && touch_order.is_none() {
             let first_replicas = extents.iter().filter_map(|extent| extent.replicas.first());
             pager_options.scanned_lenders = first_replicas.collect::<std::collections::BTreeSet<_>>().len();

@@ -51,8 +51,6 @@ counters! {
     faults_outside,
     /// Pages installed with bytes, by faults, read-ahead and prefetch together.
     pages_installed,
-    /// Those of them that were moved into the window instead of copied.
-    pages_moved,
     /// Pages installed as zeros because they were never written.
     pages_zero,
     /// Pages that were already present when they arrived.

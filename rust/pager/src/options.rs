@@ -107,10 +107,6 @@ pub struct Options {
     /// Whether they are compressed even where sending them is faster, which saves bandwidth and lenders' memory. By default
     /// only if that variable is `always`.
     pub always_compresses: bool,
-    /// Whether pages are received into those that have just left, which takes a tenth of the time of allocating others. The
-    /// kernel may still read from a page that the program has handed to it without a copy (`vmsplice`, `MSG_ZEROCOPY`, a
-    /// zero-copy send of io_uring), and does not tell. So this is only for programs that do no such thing.
-    pub reuses_pages: bool,
     /// Whether faults are served in the thread that touches a page, in a read-only window. They need no other thread, but
     /// system calls that meet a missing page fail, and the program must not move the window.
     pub inline_faults: bool,
@@ -160,7 +156,6 @@ impl Default for Options {
             local: LocalBudget::Whole,
             compresses: !["off", "false", "no", "0"].contains(&tier.as_str()),
             always_compresses: tier == "always",
-            reuses_pages: false,
             inline_faults: false,
         }
     }

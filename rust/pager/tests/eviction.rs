@@ -111,14 +111,12 @@ fn lock(pager: &Pager, pages: u64) {
 }
 
 #[test]
-fn pages_are_moved_into_a_window_that_changes_them_all() {
+fn window_that_changes_all_pages_can_be_partly_locked() {
     const LOCKED: u64 = 1024;
     let home = Home::fresh(PAGES);
-    let reusing = Options { reuses_pages: true, ..small() };
-    let Some(pager) = window(&home, RegionMode::Exclusive, &reusing) else { return };
+    let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
     for round in 0..4 {
         if round == 3 {
-            // Pages cannot be moved into locked memory. They have to be copied there.
             lock(&pager, LOCKED);
         }
         for page in 0..PAGES {
@@ -126,8 +124,6 @@ fn pages_are_moved_into_a_window_that_changes_them_all() {
             write_word(&pager, page, round + 1);
         }
     }
-    let moved = pager.counters().pages_moved.get();
-    assert_eq!(moved > 0, common::moves_pages());
     pager.flush(soon()).expect("flush");
     assert!((0..PAGES).all(|page| home.first_byte(page) == 4));
 }

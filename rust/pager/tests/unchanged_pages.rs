@@ -1,5 +1,4 @@
-//! Pages that the program did not change are not sent, although the kernel counts those as written that were moved into
-//! the window.
+//! Pages that the program did not change are not sent.
 
 mod common;
 
@@ -16,16 +15,15 @@ use weft_sys::memory::Span;
 const PAGES: u64 = 8192;
 
 fn small() -> Options {
-    Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), reuses_pages: true, ..options() }
+    Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), ..options() }
 }
 
-/// A window in which the last pages of a walk in order are here, some of them moved there.
+/// A window in which the last pages of a walk in order are resident.
 fn walked(home: &Arc<Home>) -> Option<Pager> {
     let pager = window(home, RegionMode::Exclusive, &small())?;
     for _ in 0..2 {
         assert!((0..PAGES).all(|page| touch(&pager, page) == page));
     }
-    assert_eq!(pager.counters().pages_moved.get() > PAGES / 8, common::moves_pages());
     Some(pager)
 }
 

@@ -51,7 +51,6 @@ class _Mapping(Struct, frozen=True, kw_only=True):
     local_bytes: int | None
     touch_order: bytes | None
     inline_faults: bool
-    reuse_pages: bool
     fault_timeout_ms: int | None
     congestion: str | None
 
@@ -151,8 +150,7 @@ class Region:
             touch_order: Prefetch in the `touch_order()` of an earlier attachment.
             inline_faults: With `read`, fetch each page on the faulting thread. System calls such as `write(2)` then
                 fail with EFAULT on remote pages.
-            reuse_pages: Receive pages into the frames of evicted ones, which is up to 1.5 times as fast. With
-                `vmsplice`, MSG_ZEROCOPY or io_uring zero-copy sends, the receiver could get another page's content.
+            reuse_pages: Ignored. It is accepted for compatibility.
             fault_timeout: How many seconds a fault may wait for a lender. Default: 5.
             congestion: The TCP congestion control algorithm.
 
@@ -178,7 +176,6 @@ class Region:
             local_bytes=None if local is None else parse_size(local),
             touch_order=touch_order,
             inline_faults=inline_faults,
-            reuse_pages=reuse_pages,
             fault_timeout_ms=milliseconds_of(fault_timeout, fault_timeout_ms, None, "fault_timeout"),
             congestion=congestion,
         )
@@ -236,7 +233,6 @@ class Region:
                 local_bytes=mapping.local_bytes,
                 touch_order=mapping.touch_order,
                 inline_faults=mapping.inline_faults,
-                reuse_pages=mapping.reuse_pages,
             )
             lease.faults = _faults_of(memory)
             lease.transports.is_mapped = _mapped_lenders(memory, opened.region.layout)

@@ -185,7 +185,7 @@ impl Fetch<'_> {
             }
             let (index, result) = self.lane.reader.wait();
             let (batch, slot) = self.posted[index as usize].take().expect("a read ends once");
-            let installed = result.and_then(|reply| self.target.install_reply(slot, batch, &reply, false, false));
+            let installed = result.and_then(|reply| self.target.install_reply(slot, batch, &reply, false));
             self.target.end_fetch(slot, batch.count);
             installed.map_err(|error| unavailable(self.target, batch.first, &error))?;
         }

@@ -42,11 +42,6 @@ pub trait Served: Memory<Reply = PageReply, Error = FetchError> {
     /// # Errors
     /// The userfaultfd can no longer be read.
     fn collect(&mut self, is_readable: bool, idle: Duration, faults: &mut Vec<Fault>) -> io::Result<()>;
-
-    /// Memory to receive a read into instead of its buffer, valid until [`Memory::end`].
-    fn landing(&mut self, _read: &Read) -> Option<Span> {
-        None
-    }
 }
 
 /// How a loop runs.
@@ -66,7 +61,7 @@ pub struct LoopOptions {
 
 /// One event loop.
 pub struct FaultLoop<M> {
-    /// Dropped first: it writes into the buffers and into the memory's landings.
+    /// Dropped first: it writes into the buffers.
     channel: Box<dyn PageChannel>,
     memory: M,
     buffers: Mapping,
@@ -192,9 +187,8 @@ impl<M: Served> FaultLoop<M> {
         self.table.request(&mut self.memory, now, &mut self.reads);
         for read in self.reads.drain(..) {
             let Read { id, run, buffer, deadline, is_optional, .. } = read;
-            let (memory, start) =
-                self.memory.landing(&read).map_or((self.buffers.span(), buffer), |landing| (landing, 0));
-            let into = memory.part(start as usize * PAGE, run.count as usize * PAGE).expect("a read fits its buffer");
+            let into = self.buffers.span().part(buffer as usize * PAGE, run.count as usize * PAGE);
+            let into = into.expect("a read fits its buffer");
             self.channel.submit(PageRead {
                 id: id.into(),
                 page: run.first,

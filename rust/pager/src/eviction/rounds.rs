@@ -180,7 +180,7 @@ impl Evictor {
             self.note_passed(local, left.block, left.pages & !kept);
             if kept == left.pages {
                 // Nothing is left to send, so faults need not wait for the end of the batch.
-                self.release_staged(round, &[(left, 0)], kept.count_ones().into(), false);
+                self.release_staged(round, &[(left, 0)], kept.count_ones().into());
             } else {
                 batch.add(left);
             }
@@ -196,22 +196,17 @@ impl Evictor {
             self.put_back(round.staging, left, *pages);
             round.later.push(left.block);
         }
-        self.release_staged(round, &blocks, batch.pages, self.target.reuses_pages() && self.target.tracks_writes());
+        self.release_staged(round, &blocks, batch.pages);
         has_failed
     }
 
     /// Frees the staging memory of blocks, each given with its pages that went back, and their `pages` of the budget.
-    fn release_staged(&self, round: &mut Round<'_>, blocks: &[(Staged, u64)], pages: u64, receives: bool) {
+    fn release_staged(&self, round: &mut Round<'_>, blocks: &[(Staged, u64)], pages: u64) {
         for (left, _) in blocks {
             // No thread copies from staging once the pages count as arrived.
             self.target.in_flight().have_left(first_of(left.block));
         }
-        let mut places = 0;
-        for (left, refused) in blocks {
-            if !(receives && left.pages == u64::MAX && *refused == 0 && round.staging.keep(left.place)) {
-                places |= 1 << left.place;
-            }
-        }
+        let places = blocks.iter().fold(0, |places, (left, _)| places | 1 << left.place);
         // A place that cannot be emptied is not used again, and eviction fails once none is left.
         let _ = round.staging.recycle(places, round.local.budget.limit());
         round.local.budget.give_back(pages);

@@ -12,14 +12,12 @@ use weft_paging::inflight::{Slot, low_bits};
 use weft_paging::readahead::{AcrossLenders, Advice, BATCHES_AHEAD, Run, Touch};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
-use weft_sys::memory::Span;
 use weft_sys::readiness::Waker;
 
 use crate::FetchError;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions, Served};
 use crate::options::Options;
 use crate::page_source::{PageReply, RUN_PAGES_MAX, Refusing};
-use crate::residency::pages_in_transit::Landing;
 use crate::window::arrived_pages::{Content, RunPart};
 use crate::window::restoring::Restorer;
 use crate::window::window_state::{Origin, WindowState};
@@ -35,8 +33,6 @@ pub(crate) struct WindowFaults {
     waker: Arc<Waker>,
     split: LoadSplit,
     restorer: Restorer,
-    /// The reads that are received into evicted pages, by id.
-    landings: Vec<(u32, Landing)>,
     /// Lost pages whose lender responds again.
     recovering: VecDeque<Run>,
     across_lenders: Option<AcrossLenders>,
@@ -60,7 +56,6 @@ impl WindowFaults {
             waker: Arc::clone(&waker),
             split: LoadSplit::new(target.inboxes().len() as u32, clock::now()),
             restorer: Restorer::default(),
-            landings: Vec::new(),
             recovering: VecDeque::new(),
             // Inline faults have no thread that would receive it.
             across_lenders: index.filter(|_| options.scanned_lenders > 0).map(|_| {
@@ -139,13 +134,6 @@ impl Served for WindowFaults {
             });
         }
         Ok(())
-    }
-
-    fn landing(&mut self, read: &Read) -> Option<Span> {
-        let landing = self.target.movable_landing(read.run.count)?;
-        let span = landing.span();
-        self.landings.push((read.id, landing));
-        Some(span)
     }
 }
 
@@ -277,11 +265,10 @@ impl Memory for WindowFaults {
         let target = &self.target;
         let counting = touched.map(|_| target.tally().begin_fault());
         target.touches().fetched(read.run);
-        let is_movable = self.landings.iter().any(|(id, _)| *id == read.id);
         let is_trusted =
             |fault: &Fault| target.local().is_some_and(|local| local.forecast.trusts_write_fault(fault.page));
         let written = touched.is_some_and(|fault| fault.write && (read.run.count == 1 || is_trusted(fault)));
-        target.install_reply(read.slot, read.run, &reply, is_movable, written)?;
+        target.install_reply(read.slot, read.run, &reply, written)?;
         if let Some(fault) = touched {
             let waited_us = elapsed_us(fault);
             target.statistics().record_remote(waited_us);
@@ -295,7 +282,6 @@ impl Memory for WindowFaults {
     }
 
     fn end(&mut self, read: &Read) {
-        self.landings.retain(|(id, _)| *id != read.id);
         self.target.end_fetch(read.slot, read.run.count);
     }
 

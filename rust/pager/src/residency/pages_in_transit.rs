@@ -2,12 +2,11 @@
 //!
 //! A [`Remover`] takes pages out of the window. They keep their content here until their home nodes have it.
 //!
-//! Pages whose content has arrived at their home nodes stay here for a while, to receive other pages into. These can
-//! then be moved into the window, which takes a tenth of the time of copying them there: the kernel need not allocate a
-//! page for each. Where pages are copied out, the next ones are copied into them instead, for the same reason.
+//! Where pages are copied out, a place keeps its memory for the next ones, so the kernel need not allocate it again. Moved
+//! pages are always freed, because a zero-copy send may still read from them (decision 13).
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use weft_paging::inflight::low_bits;
 use weft_paging::residency::BLOCK_PAGES;
@@ -25,10 +24,8 @@ use weft_paging::page_bits::{bits_of, runs_of};
 
 /// Blocks that leave together: 4 MiB, so that the round trip to a home node hardly counts.
 pub(crate) const STAGED_BLOCKS: usize = 16;
-/// Places whose pages are kept to receive others into, and most that are used so at a time: 4 MiB.
-const LANDINGS_MAX: usize = STAGED_BLOCKS;
 /// One batch is being written while the next is taken out.
-const PLACES: usize = 2 * STAGED_BLOCKS + LANDINGS_MAX;
+const PLACES: usize = 2 * STAGED_BLOCKS;
 const _: () = assert!(PLACES <= u64::BITS as usize, "sets of places are bits");
 /// Spare places take at most this part of a window's budget, on top of it.
 const SPARE_PART: u64 = 32;
@@ -51,32 +48,6 @@ struct Places {
     empty: u64,
     /// As bits: those that still have pages, to copy others into.
     spare: u64,
-    /// Those that have all their pages.
-    full: Vec<usize>,
-    /// How many are used as landings.
-    landings: usize,
-}
-
-/// A place with all its pages, to receive others into. What is not moved out of it is freed.
-pub(crate) struct Landing {
-    staging: Arc<Staging>,
-    place: usize,
-}
-
-impl Landing {
-    /// Its memory, as long as a full batch.
-    pub fn span(&self) -> Span {
-        self.staging.pages(self.place, 0, BLOCK_PAGES as u32)
-    }
-}
-
-impl Drop for Landing {
-    fn drop(&mut self) {
-        // A place that cannot be emptied is not used again.
-        if self.staging.free(1 << self.place).is_ok() {
-            self.staging.places.lock_unpoisoned().landings -= 1;
-        }
-    }
 }
 
 impl Staging {
@@ -93,36 +64,20 @@ impl Staging {
             EvictionMethod::Copy => Some(Box::new(Copier::new()?)),
             EvictionMethod::Protect => None,
         };
-        let (empty, full) = (low_bits(PLACES as u32), Vec::with_capacity(LANDINGS_MAX));
-        let places = Places { empty, spare: 0, full, landings: 0 };
+        let places = Places { empty: low_bits(PLACES as u32), spare: 0 };
         Ok(Self { method, remover, memory, places: Mutex::new(places), zeros_checksum: checksum(&[0; PAGE]) })
     }
 
     /// Takes a place for pages that leave. There are enough for twice [`STAGED_BLOCKS`].
     ///
     /// # Errors
-    /// The kernel's.
+    /// None is left, because earlier ones could not be freed.
     pub fn place(&self) -> io::Result<usize> {
-        let full = {
-            let places = &mut *self.places.lock_unpoisoned();
-            let unused = if places.spare == 0 { &mut places.empty } else { &mut places.spare };
-            if let Some(place) = bits_of(*unused).next() {
-                *unused &= !(1 << place);
-                return Ok(place as usize);
-            }
-            places.full.pop()
-        };
-        let place = full.ok_or_else(|| io::Error::other("their memory could not be freed"))?;
-        self.pages(place, 0, BLOCK_PAGES as u32).unlock_and_discard()?;
-        Ok(place)
-    }
-
-    /// Keeps a place that has all its pages, to receive others into. Returns `false` if enough are kept: it must be freed.
-    pub fn keep(&self, place: usize) -> bool {
-        let full = &mut self.places.lock_unpoisoned().full;
-        let is_kept = full.len() < LANDINGS_MAX;
-        full.extend(is_kept.then_some(place));
-        is_kept
+        let places = &mut *self.places.lock_unpoisoned();
+        let unused = if places.spare == 0 { &mut places.empty } else { &mut places.spare };
+        let place = bits_of(*unused).next().ok_or_else(|| io::Error::other("their memory could not be freed"))?;
+        *unused &= !(1 << place);
+        Ok(place as usize)
     }
 
     /// As [`free`](Self::free), but where pages are copied, as many places stay spare as a budget of `limit_pages` allows.
@@ -157,17 +112,6 @@ impl Staging {
         result
     }
 
-    /// Pages to receive others into, if any are there.
-    pub fn landing(self: &Arc<Self>) -> Option<Landing> {
-        let mut places = self.places.lock_unpoisoned();
-        if places.landings == LANDINGS_MAX {
-            return None;
-        }
-        let place = places.full.pop()?;
-        places.landings += 1;
-        Some(Landing { staging: Arc::clone(self), place })
-    }
-
     /// The memory of one page.
     pub fn page(&self, place: usize, index: u32) -> Span {
         self.pages(place, index, 1)
@@ -179,8 +123,7 @@ impl Staging {
         self.memory.span().part(start, count as usize * PAGE).expect("within its place")
     }
 
-    /// The checksum of a page that has left the window, or that is received for it. Only the thread that has its place may
-    /// ask.
+    /// The checksum of a page that has left the window. Only the thread that has its place may ask.
     pub fn checksum(&self, page: Span) -> u64 {
         self.read(page, checksum)
     }
@@ -221,19 +164,6 @@ impl Staging {
 mod tests {
     use super::*;
     use weft_sys::skipped_tests::or_skip;
-
-    #[test]
-    fn landings_leave_places_for_pages_on_their_way() {
-        let Some(staging) = or_skip(Staging::new(EvictionMethod::of_this_machine())).map(Arc::new) else { return };
-        let take_all = || (0..2 * STAGED_BLOCKS).map(|_| staging.place().expect("a place")).collect::<Vec<_>>();
-        for _ in 0..2 {
-            let rest = take_all().into_iter().filter(|&place| !staging.keep(place));
-            staging.free(rest.map(|place| 1 << place).sum()).expect("freed");
-            let landings: Vec<_> = std::iter::from_fn(|| staging.landing()).collect();
-            assert_eq!(landings.len(), LANDINGS_MAX);
-            staging.free(take_all().into_iter().map(|place| 1 << place).sum()).expect("freed");
-        }
-    }
 
     #[test]
     fn recycled_places_keep_their_pages_within_a_part_of_the_budget() {

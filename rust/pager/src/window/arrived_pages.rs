@@ -3,8 +3,6 @@
 //! All of this happens under the window's lock, so that no page is between being in the window and being recorded while
 //! another thread takes the lock exclusively.
 
-use std::io;
-
 use weft_paging::PAGE_BYTES;
 use weft_paging::inflight::{Slot, low_bits};
 use weft_paging::mapped_addresses::Window;
@@ -17,7 +15,6 @@ use crate::FetchError;
 use crate::page_hash::checksum_of;
 use crate::page_source::{PAGE, PageReply};
 use crate::residency::lender_checksums::Checksums;
-use crate::residency::pages_in_transit::Landing;
 use crate::window::backend::Backend;
 use crate::window::window_state::WindowState;
 use weft_paging::page_bits::runs_of;
@@ -27,8 +24,6 @@ use weft_paging::page_bits::runs_of;
 pub(crate) enum Content {
     /// The bytes of all pages, in order.
     Bytes(Span),
-    /// The pages themselves, to be moved into the window, where they count as written.
-    Pages(Span),
     /// Zeros, for pages that were never written.
     Zeros,
 }
@@ -38,7 +33,6 @@ impl Content {
     fn after(self, index: u32) -> Self {
         match self {
             Self::Bytes(span) => Self::Bytes(rest_of(span, index)),
-            Self::Pages(span) => Self::Pages(rest_of(span, index)),
             Self::Zeros => Self::Zeros,
         }
     }
@@ -56,26 +50,17 @@ pub(crate) struct RunPart {
 }
 
 impl WindowState {
-    /// Installs the pages that a read has brought, as [`install`](Self::install) does. If the reply's memory `is_movable`,
-    /// its pages are moved instead of copied.
+    /// Installs the pages that a read has brought, as [`install`](Self::install) does.
     ///
     /// # Errors
     /// As [`install`](Self::install).
-    pub fn install_reply(
-        &self,
-        slot: Slot,
-        run: Run,
-        reply: &PageReply,
-        is_movable: bool,
-        written: bool,
-    ) -> Result<(), FetchError> {
+    pub fn install_reply(&self, slot: Slot, run: Run, reply: &PageReply, written: bool) -> Result<(), FetchError> {
         // Counted first, so that a thread that resumes finds its bytes in the statistics.
         self.tally().count_fetched(&reply.home, reply.bytes as u64);
         let part = |(index, count)| RunPart { slot, first: run.first, index, count };
         for (index, count) in runs_of(!reply.zero_map & low_bits(run.count)) {
             let pages = reply.pages.part(index as usize * PAGE, count as usize * PAGE).expect("as long as the run");
-            let content = if is_movable { Content::Pages(pages) } else { Content::Bytes(pages) };
-            self.install(part((index, count)), content, written)?;
+            self.install(part((index, count)), Content::Bytes(pages), written)?;
         }
         runs_of(reply.zero_map).try_for_each(|zeros| self.install(part(zeros), Content::Zeros, written))
     }
@@ -165,10 +150,6 @@ impl WindowState {
                     let source = span.part(done, step).expect("the content is as long as its pages");
                     self.installer().copy(at, source, watched)
                 }
-                Content::Pages(span) => {
-                    let pages = span.part(0, len).expect("the content is as long as its pages");
-                    return self.move_in(at, first, pages, sums.as_ref());
-                }
                 // Signals can report a fault on claimed memory that has content, which a copy would overwrite.
                 Content::Zeros if matches!(self.backend(), Backend::Signals(_)) => self.installer().zero(at, step),
                 // The shared page of zeros would fault a second time for the write, and might never leave.
@@ -203,43 +184,10 @@ impl WindowState {
             }
         }
         match content {
-            Content::Bytes(_) | Content::Pages(_) => self.counters().pages_installed.add(u64::from(count)),
+            Content::Bytes(_) => self.counters().pages_installed.add(u64::from(count)),
             Content::Zeros => self.counters().pages_zero.add(u64::from(count)),
         }
         Ok(())
-    }
-
-    /// Moves `pages` to `address`, where they count as written. Copies those that cannot move: the program may have locked
-    /// or protected its memory.
-    fn move_in(&self, address: u64, first: u64, pages: Span, sums: Option<&Checksums>) -> Result<(), Halt> {
-        let result = self.installer().move_in(address, pages);
-        let done = match result {
-            Ok(()) => pages.len(),
-            // Linux 6.18 may have moved more pages than it reports, but always in order.
-            Err(_) => self.first_resident(pages).map_err(|error| Halt { done: 0, why: Why::Failed(error) })?,
-        };
-        let moved = (done / PAGE) as u64;
-        self.arrived(first, moved, sums.map(|sums| &sums[..]));
-        self.counters().pages_installed.add(moved);
-        self.counters().pages_moved.add(moved);
-        match result {
-            Err(Halt { why: why @ Why::Changing, .. }) => Err(Halt { done, why }),
-            Err(_) if done < pages.len() => {
-                let rest = rest_of(pages, moved as u32);
-                let count = (rest.len() / PAGE) as u32;
-                self.place(address + done as u64, first + moved, count, Content::Bytes(rest), false)
-                    .map_err(|halt| Halt { done: done + halt.done, why: halt.why })
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Where the first page of `span` that is present begins; its length if there is none.
-    fn first_resident(&self, span: Span) -> io::Result<usize> {
-        let (start, mut first) = (span.base() as u64, span.len());
-        self.pagemap()
-            .resident(start, start + span.len() as u64, |from, _| first = first.min((from - start) as usize))?;
-        Ok(first)
     }
 
     /// Replaces the poison marks of lost pages among these `count` pages with content. They are ordinary pages from
@@ -255,9 +203,7 @@ impl WindowState {
         while let Some(page) = self.lost().first_in(first, first + u64::from(count)) {
             let index = (page - first) as u32;
             let source = match content.after(index) {
-                Content::Bytes(span) | Content::Pages(span) => {
-                    span.part(0, PAGE).expect("the content is as long as its pages")
-                }
+                Content::Bytes(span) => span.part(0, PAGE).expect("the content is as long as its pages"),
                 // The shared page of zeros cannot replace a mark; a copy can.
                 Content::Zeros => self.zeros(PAGE),
             };
@@ -275,13 +221,6 @@ impl WindowState {
         self.method().is_some() && self.local().is_none_or(|local| local.forecast.must_watch(page))
     }
 
-    /// Memory to receive `count` pages into, so that they can be moved into the window. `None` if there are too few to use up
-    /// a landing for, or if no page has to leave: then there is no checksum to tell whether one was changed.
-    pub fn movable_landing(&self, count: u32) -> Option<Landing> {
-        let pays = 2 * u64::from(count) > BLOCK_PAGES && self.limit().is_some();
-        self.local().filter(|_| pays)?.staging.as_ref()?.landing()
-    }
-
     /// Whether the shared page of zeros can leave the window, if pages of it have to.
     fn zeros_leave(&self) -> bool {
         let staging = self.local().filter(|_| self.limit().is_some()).and_then(|local| local.staging.as_ref());
@@ -296,8 +235,11 @@ impl WindowState {
         let wanted = &mut sums[..count as usize];
         match content {
             Content::Zeros => wanted.fill(staging.zeros_checksum),
-            Content::Pages(pages) => fill_each(wanted, pages, |page| staging.checksum(page)),
-            Content::Bytes(pages) => fill_each(wanted, pages, checksum_of),
+            Content::Bytes(pages) => {
+                for (index, sum) in wanted.iter_mut().enumerate() {
+                    *sum = checksum_of(pages.part(index * PAGE, PAGE).expect("the content is as long as its pages"));
+                }
+            }
         }
         Some(sums)
     }
@@ -313,12 +255,6 @@ impl WindowState {
         if let Some(sums) = sums {
             local.home_checksums.note(first, &sums[..count as usize]);
         }
-    }
-}
-
-fn fill_each(sums: &mut [u64], pages: Span, checksum: impl Fn(Span) -> u64) {
-    for (index, sum) in sums.iter_mut().enumerate() {
-        *sum = checksum(pages.part(index * PAGE, PAGE).expect("the content is as long as its pages"));
     }
 }
 

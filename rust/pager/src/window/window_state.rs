@@ -109,7 +109,6 @@ struct Fetches {
     in_flight: Mutex<InFlight>,
     prefetcher: Mutex<Box<dyn Prefetcher>>,
     touches: Mutex<TouchRecorder>,
-    reuses_pages: bool,
 }
 
 /// What is known of the program's writes, besides the kernel's marks.
@@ -193,7 +192,6 @@ impl WindowState {
                 in_flight: Mutex::default(),
                 prefetcher: Mutex::new(options.readahead.prefetcher(limit.unwrap_or(pages))),
                 touches: Mutex::new(TouchRecorder::new(pages)),
-                reuses_pages: options.reuses_pages,
             },
             local,
             share: Share::new(pages, limit.unwrap_or(pages) * PAGE_BYTES),
@@ -309,11 +307,6 @@ impl WindowState {
     /// The order in which pages were first touched.
     pub fn touches(&self) -> MutexGuard<'_, TouchRecorder> {
         self.fetches.touches.lock_unpoisoned()
-    }
-
-    /// Whether pages are received into those that have left; see [`Options::reuses_pages`].
-    pub fn reuses_pages(&self) -> bool {
-        self.fetches.reuses_pages
     }
 
     /// The room for pages in local memory; `None` if pages of the window cannot leave.

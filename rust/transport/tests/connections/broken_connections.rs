@@ -35,18 +35,9 @@ fn breaking_connections(lender: SocketAddr) -> SocketAddr {
     address
 }
 
+/// Writes every page of a window that is twice its budget, again and again, and compares what comes back.
 #[test]
 fn pages_survive_broken_connections() {
-    write_and_compare(false);
-}
-
-#[test]
-fn reused_pages_survive_broken_connections() {
-    write_and_compare(true);
-}
-
-/// Writes every page of a window that is twice its budget, again and again, and compares what comes back.
-fn write_and_compare(reuses_pages: bool) {
     let layout = Layout::new(STRIPE_BYTES, vec![Band { first_stripe: 0, stripes: STRIPES, extents: vec![0] }]).unwrap();
     let server = Server::start(Identity::new(CLUSTER, SECRET, "a", LENDER_LIFE), config(0)).unwrap();
     server.store().reserve("r1", 0, layout.extent_bytes(0).unwrap(), 1).unwrap();
@@ -58,7 +49,7 @@ fn write_and_compare(reuses_pages: bool) {
     };
     // Compressed, these pages would all stay here, and meet no connection.
     let local = LocalBudget::Bytes(LOCAL_BYTES_MIN);
-    let options = Options { threads: 2, local, reuses_pages, compresses: false, ..Options::default() };
+    let options = Options { threads: 2, local, compresses: false, ..Options::default() };
     let sink = Some(Box::new(source(server.address()).sink()) as Box<_>);
     let breaking = source(breaking_connections(server.address()));
     let bytes = PAGES * PAGE as u64;
@@ -82,9 +73,4 @@ fn write_and_compare(reuses_pages: bool) {
             word.copy_from(&(round + 1).to_le_bytes());
         }
     }
-    assert_eq!(
-        pager.counters().pages_moved.get() > 0,
-        reuses_pages,
-        "pages are moved into the window where they may be"
-    );
 }
