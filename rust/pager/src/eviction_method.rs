@@ -8,6 +8,7 @@ use weft_sys::uffd::{Features, Uffd};
 const FOR_MOVING: Features =
     Features::MOVE.with(Features::WRITE_PROTECT).with(Features::WRITE_PROTECT_ASYNC).with(Features::POISON);
 /// Before this version, `UFFDIO_MOVE` can mix up pages that are being swapped. That is a race, so no probe can find it.
+/// Swap can be enabled at any time, so it does not matter whether it is on.
 const MOVES_WITH_SWAP_SINCE: (u32, u32) = (6, 14);
 
 /// How pages are evicted. No method loses a thread's write. Decisions 29 and 35 give the limits for writes through pins.
@@ -22,14 +23,14 @@ pub enum EvictionMethod {
 }
 
 impl EvictionMethod {
-    /// The fastest one that is safe here and now. [`weft_sys::reclaim::probe`] tells whether copying works.
+    /// The fastest one that is safe on this kernel. [`weft_sys::reclaim::probe`] tells whether copying works.
     pub fn of_this_machine() -> Self {
         if Uffd::is_unavailable() {
             return Self::Protect;
         }
         let can_move = Uffd::supported().is_ok_and(|features| features.has(FOR_MOVING))
             && Pagemap::open().is_ok_and(|pagemap| pagemap.can_scan());
-        if can_move && moves_safely(&swap::kernel_release(), swap::is_on()) { Self::Move } else { Self::Copy }
+        if can_move && moves_safely(&swap::kernel_release(), swap::is_supported()) { Self::Move } else { Self::Copy }
     }
 
     /// Whether pages are copied out, and only checksums show which were written.
@@ -38,10 +39,10 @@ impl EvictionMethod {
     }
 }
 
-fn moves_safely(release: &str, has_swap: bool) -> bool {
+fn moves_safely(release: &str, can_swap: bool) -> bool {
     let mut numbers = release.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    !has_swap || version >= MOVES_WITH_SWAP_SINCE
+    !can_swap || version >= MOVES_WITH_SWAP_SINCE
 }
 
 #[cfg(test)]
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_not_moved_while_an_affected_kernel_swaps() {
+    fn pages_are_not_moved_on_an_affected_kernel_that_can_swap() {
         assert!(moves_safely("6.8.0-45-generic", false) && moves_safely("6.14.0", true) && moves_safely("7.0", true));
         assert!(!moves_safely("6.8.0-45-generic", true) && !moves_safely("6.13.12", true));
     }
