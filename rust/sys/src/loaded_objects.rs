@@ -17,6 +17,7 @@ const DT_RELASZ: i64 = 8;
 const DT_PLTRELSZ: i64 = 2;
 const DT_STRSZ: i64 = 10;
 const DT_JMPREL: i64 = 23;
+const DT_GNU_HASH: i64 = 0x6fff_fef5;
 const STT_FUNC: u8 = 2;
 #[cfg(target_arch = "x86_64")]
 const KINDS: [u64; 2] = [6, 7]; // R_X86_64_GLOB_DAT, R_X86_64_JUMP_SLOT
@@ -45,6 +46,8 @@ pub struct Object {
     pub bss: Range<usize>,
     /// The part that the loader makes read-only.
     sealed: Range<usize>,
+    /// Its program headers.
+    headers: *const [libc::Elf64_Phdr],
     /// Its dynamic section; null if it has none.
     entries: *const Dynamic,
 }
@@ -82,6 +85,7 @@ pub fn for_each(mut visit: impl FnMut(&Object)) {
                 .max_by_key(Range::len)
                 .unwrap_or(0..0),
             sealed: of_kind(libc::PT_GNU_RELRO).map_or(0..0, range),
+            headers,
             entries: of_kind(libc::PT_DYNAMIC).map_or(0, |header| range(header).start) as *const Dynamic,
         });
         0
@@ -171,6 +175,67 @@ impl Object {
         }
         // SAFETY: the slots hold the address of a function with this signature.
         slots.into_iter().filter(|slot| unsafe { self.write(*slot, ours) }).count() > 0
+    }
+
+    /// If it exports the function `name` at `theirs`, makes the loader find `ours` from now on: for libraries that are loaded
+    /// later, for lazy binding, and for `dlsym`. Nothing changes if the kernel keeps its symbol table read-only.
+    ///
+    /// # Safety
+    /// Both functions have the same signature, and `ours` is never unloaded. No other thread changes this object.
+    pub unsafe fn redefine(&self, name: &CStr, theirs: usize, ours: usize) {
+        for symbol in self.exports(name) {
+            // SAFETY: the symbol is in the table, whose pages other threads only read or execute.
+            unsafe {
+                let value = (&raw mut (*symbol).st_value).cast::<usize>();
+                let page = (value as usize / kernel_page_bytes() * kernel_page_bytes()) as *mut c_void;
+                if self.base.wrapping_add(value.read()) == theirs
+                    && let Some(permissions) = self.permissions_at(value as usize)
+                    && libc::mprotect(page, kernel_page_bytes(), permissions | libc::PROT_WRITE) == 0
+                {
+                    AtomicUsize::from_ptr(value).store(ours.wrapping_sub(self.base), Ordering::Relaxed);
+                    libc::mprotect(page, kernel_page_bytes(), permissions);
+                }
+            }
+        }
+    }
+
+    /// Each version of the symbol `name` that it defines, by its GNU hash table.
+    fn exports(&self, name: &CStr) -> Vec<*mut Elf64_Sym> {
+        let [table, symbols, names] = [DT_GNU_HASH, DT_SYMTAB, DT_STRTAB].map(|tag| self.value(tag));
+        if table.min(symbols).min(names) <= self.base {
+            return Vec::new();
+        }
+        let hash =
+            name.to_bytes().iter().fold(5381_u32, |hash, byte| hash.wrapping_mul(33).wrapping_add((*byte).into()));
+        let mut found = Vec::new();
+        // SAFETY: the loader has relocated these addresses. The table has four words, a Bloom filter, the buckets, and one
+        // word for each symbol from `first` on, whose lowest bit ends a bucket's chain.
+        unsafe {
+            let [bucket_count, first, filter_words, _] = (table as *const [u32; 4]).read().map(|word| word as usize);
+            let buckets = (table as *const u32).add(4 + 2 * filter_words);
+            let start =
+                (hash as usize).checked_rem(bucket_count).map_or(0, |bucket| buckets.add(bucket).read() as usize);
+            for index in (start..).take_while(|_| start != 0) {
+                let symbol = (symbols as *mut Elf64_Sym).add(index);
+                if CStr::from_ptr((names as *const c_char).add((*symbol).st_name as usize)) == name {
+                    found.push(symbol);
+                }
+                if buckets.add(bucket_count + index - first).read() & 1 != 0 {
+                    break;
+                }
+            }
+        }
+        found
+    }
+
+    /// The permissions with which the segment that has this address was mapped.
+    fn permissions_at(&self, address: usize) -> Option<c_int> {
+        let offset = address.wrapping_sub(self.base) as u64;
+        // SAFETY: the headers are mapped as long as the object.
+        let mut segments = unsafe { &*self.headers }.iter().filter(|header| header.p_type == libc::PT_LOAD);
+        let flags = segments.find(|one| (one.p_vaddr..one.p_vaddr + one.p_memsz).contains(&offset))?.p_flags;
+        let kinds = [(libc::PF_R, libc::PROT_READ), (libc::PF_W, libc::PROT_WRITE), (libc::PF_X, libc::PROT_EXEC)];
+        Some(kinds.into_iter().filter(|(flag, _)| flags & flag != 0).fold(0, |all, (_, permission)| all | permission))
     }
 
     /// The words of its read-only data that have this value.

@@ -172,3 +172,18 @@ def test_library_loaded_after_attaching_cannot_replace_a_childs_handler(pool, da
         print(os.waitstatus_to_exitcode(os.wait()[1]))
     """
     assert run(pool, program).stdout == f"True\n{signal.SIGSEGV}\n"
+
+
+@pytest.mark.parametrize("scope", ["RTLD_LOCAL", "RTLD_DEEPBIND"])
+def test_library_loaded_after_attaching_reads_the_right_bytes(pool, data, tmp_path, scope):
+    source, library = PROGRAMS / "late_library.c", tmp_path / "late.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-pthread", source, "-ldl", "-o", library], check=True)
+    names = "protected protected_with_key protected_through_dlsym with_own_handler in_thread_without_signals".split()
+    program = f"""
+        arrays = {{name: cluster.region("data").attach("private").numpy() for name in {names}}}
+        library = ctypes.CDLL("{library}", os.{scope})
+        for name, array in arrays.items():
+            (function := library[name]).restype = ctypes.c_size_t
+            print(function(ctypes.c_void_p(array.ctypes.data), ctypes.c_size_t(array.size)) == sum(content))
+    """
+    assert run(pool, program).stdout == "True\n" * len(names)

@@ -1,17 +1,20 @@
 //! Keeps the pager's SIGSEGV handler in effect, whatever the program installs later.
 //!
 //! Python's `faulthandler` and the workers of PyTorch's DataLoader install handlers that take every fault for a crash. So,
-//! as with the JVM's `libjsig`, the calls of all loaded libraries are redirected:
+//! as with the JVM's `libjsig`, the calls of all libraries are redirected:
 //! * `sigaction` and `signal` only record the program's action for SIGSEGV. It gets the signals that are not page faults.
 //! * `pthread_sigmask` and `sigprocmask` do not block SIGSEGV, because the kernel kills a thread that faults then.
-//! * `mprotect` refuses paged memory, whose missing pages would read as zeros.
+//! * `mprotect` and `pkey_mprotect` refuse paged memory, whose missing pages would read as zeros.
+//!
+//! Loaded libraries get the replacements in their global offset tables. Later ones get them from the loader, before their
+//! constructors run, because the C library's symbols are changed too.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::mem::{transmute_copy, zeroed};
 use std::ops::Range;
 use std::ptr::null_mut;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use libc::{SIGSEGV, sighandler_t, siginfo_t, sigset_t};
 
@@ -22,6 +25,8 @@ use crate::signal::{self, Handler};
 static OWNER: AtomicU32 = AtomicU32::new(0);
 /// The process in which a thread is redirecting. Unlike a mutex, this is not left locked in a forked child.
 static REDIRECTING: AtomicU32 = AtomicU32::new(0);
+/// Whether the C library's symbols have been changed.
+static IS_REDEFINED: AtomicBool = AtomicBool::new(false);
 /// The sum of the addresses of the libraries that were redirected last.
 static REDIRECTED: AtomicUsize = AtomicUsize::new(0);
 /// The program's action, as [`pack`] returns it.
@@ -44,6 +49,11 @@ struct Functions {
     pthread_sigmask: SetMask,
     sigprocmask: SetMask,
     mprotect: unsafe extern "C" fn(*mut c_void, usize, c_int) -> c_int,
+    pkey_mprotect: unsafe extern "C" fn(*mut c_void, usize, c_int, c_int) -> c_int,
+}
+
+unsafe extern "C" {
+    fn pkey_mprotect(start: *mut c_void, len: usize, permissions: c_int, key: c_int) -> c_int;
 }
 
 /// Puts `handler` in front of the current action. The arguments must be the same each time.
@@ -58,6 +68,7 @@ pub(super) fn install(handler: Handler, is_paged: fn(Range<u64>) -> bool) {
             pthread_sigmask: original(c"pthread_sigmask", libc::pthread_sigmask as _),
             sigprocmask: original(c"sigprocmask", libc::sigprocmask as _),
             mprotect: original(c"mprotect", libc::mprotect as _),
+            pkey_mprotect: original(c"pkey_mprotect", pkey_mprotect as _),
         });
     }
     // SAFETY: zeroed actions are valid, and the handler has the signature that its flags say.
@@ -81,18 +92,30 @@ pub fn redirect_libraries() {
     if FUNCTIONS.get().is_none() {
         return;
     }
-    let (mut loaded, process) = (Vec::new(), std::process::id());
+    exclusively(|| {
+        if !IS_REDEFINED.swap(true, Ordering::Relaxed) {
+            redefine();
+        }
+    });
+    let mut loaded = Vec::new();
     loaded_objects::for_each(|object| loaded.push(object.base));
     // This waits for a `dlopen` in progress, so the listed libraries are completely relocated afterwards.
     loaded_objects::base_of(redirect as *const c_void);
+    let sum = loaded.iter().fold(loaded.len(), |sum, base| sum.wrapping_add(*base));
+    exclusively(|| {
+        if REDIRECTED.load(Ordering::Relaxed) != sum {
+            redirect(&loaded);
+            REDIRECTED.store(sum, Ordering::Relaxed);
+        }
+    });
+}
+
+fn exclusively(change: impl FnOnce()) {
+    let process = std::process::id();
     while REDIRECTING.swap(process, Ordering::Acquire) == process {
         std::thread::yield_now();
     }
-    let sum = loaded.iter().fold(loaded.len(), |sum, base| sum.wrapping_add(*base));
-    if REDIRECTED.load(Ordering::Relaxed) != sum {
-        redirect(&loaded);
-        REDIRECTED.store(sum, Ordering::Relaxed);
-    }
+    change();
     REDIRECTING.store(0, Ordering::Release);
 }
 
@@ -133,18 +156,34 @@ fn original<F: Copy>(name: &CStr, linked: F) -> F {
     }
 }
 
+/// The name, the original and the replacement of each redirected function.
+fn replacements() -> [(&'static CStr, *const (), *const ()); 6] {
+    let theirs = functions();
+    [
+        (c"sigaction", theirs.sigaction as _, set_action as _),
+        (c"signal", theirs.signal as _, set_handler as _),
+        (c"pthread_sigmask", theirs.pthread_sigmask as _, set_thread_mask as _),
+        (c"sigprocmask", theirs.sigprocmask as _, set_process_mask as _),
+        (c"mprotect", theirs.mprotect as _, protect as _),
+        (c"pkey_mprotect", theirs.pkey_mprotect as _, protect_with_key as _),
+    ]
+}
+
+fn redefine() {
+    loaded_objects::for_each(|object| {
+        for (name, theirs, ours) in replacements() {
+            // SAFETY: each replacement has the signature of its original, and stays loaded, as the signal handler must.
+            unsafe { object.redefine(name, theirs as usize, ours as usize) };
+        }
+    });
+}
+
 fn redirect(loaded: &[usize]) {
-    let replacements = [
-        (c"sigaction", set_action as *const ()),
-        (c"signal", set_handler as *const ()),
-        (c"pthread_sigmask", set_thread_mask as *const ()),
-        (c"sigprocmask", set_process_mask as *const ()),
-        (c"mprotect", protect as *const ()),
-    ];
+    let replacements = replacements();
     loaded_objects::for_each(|object| {
         for import in object.imports().filter(|import| !import.is_defined) {
-            let replacement = replacements.iter().find(|(name, _)| *name == import.name);
-            if let Some((_, function)) = replacement.filter(|_| loaded.contains(&object.base)) {
+            let replacement = replacements.iter().find(|(name, ..)| *name == import.name);
+            if let Some((.., function)) = replacement.filter(|_| loaded.contains(&object.base)) {
                 // SAFETY: each replacement has the signature of its original.
                 unsafe { object.write(import.slot, *function as usize) };
             }
@@ -222,12 +261,21 @@ unsafe fn set_mask(original: SetMask, how: c_int, new: *const sigset_t, old: *mu
 }
 
 unsafe extern "C" fn protect(start: *mut c_void, len: usize, permissions: c_int) -> c_int {
-    // SAFETY: these are the caller's arguments for it, and errno is this thread's.
-    unsafe {
-        if !(functions().is_paged)(start as u64..(start as u64).saturating_add(len as u64)) {
-            return (functions().mprotect)(start, len, permissions);
-        }
-        *libc::__errno_location() = libc::EACCES;
+    // SAFETY: these are the caller's arguments for it.
+    unless_paged(start, len, || unsafe { (functions().mprotect)(start, len, permissions) })
+}
+
+unsafe extern "C" fn protect_with_key(start: *mut c_void, len: usize, permissions: c_int, key: c_int) -> c_int {
+    // SAFETY: as above.
+    unless_paged(start, len, || unsafe { (functions().pkey_mprotect)(start, len, permissions, key) })
+}
+
+/// Fails with `EACCES` instead of making a call on paged memory.
+fn unless_paged(start: *mut c_void, len: usize, call: impl FnOnce() -> c_int) -> c_int {
+    if !(functions().is_paged)(start as u64..(start as u64).saturating_add(len as u64)) {
+        return call();
     }
+    // SAFETY: errno is this thread's.
+    unsafe { *libc::__errno_location() = libc::EACCES };
     -1
 }
