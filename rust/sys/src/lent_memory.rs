@@ -117,7 +117,9 @@ impl LentMemory {
     /// # Errors
     /// As [`Mapping::on_disk`].
     pub fn on_disk(folder: &Path, len: usize, content: usize) -> io::Result<Self> {
-        Ok(Self::new(Mapping::on_disk(folder, len)?, content))
+        let memory = Self::new(Mapping::on_disk(folder, len)?, content);
+        memory.checksums.cover(memory.movable);
+        Ok(memory)
     }
 
     /// Allocates `len` bytes that can spill.
@@ -196,6 +198,11 @@ impl LentMemory {
         self.lose_unless(self.checksums.verify(self.span(), &(offset..offset + len)))
     }
 
+    /// The same for a part of [`span`](Self::span).
+    pub fn verify_part(&self, part: Span) -> bool {
+        self.verify(part.base() as usize - self.span().base() as usize, part.len())
+    }
+
     fn lose_unless(&self, is_intact: bool) -> bool {
         if !is_intact {
             self.is_lost.store(true, Ordering::Release);
@@ -237,6 +244,11 @@ impl LentMemory {
         self.change_count.load(Ordering::Relaxed)
     }
 
+    /// Whether any of the content is in a file on the disk.
+    pub fn uses_disk(&self) -> bool {
+        self.mapping.is_on_disk() || self.spilled_bytes() > 0
+    }
+
     /// The bytes that have spilled.
     pub fn spilled_bytes(&self) -> usize {
         self.movable - self.in_memory.load(Ordering::Relaxed)
@@ -257,7 +269,8 @@ impl LentMemory {
         *self.access.lock_unpoisoned() != Access::Closed
     }
 
-    /// A descriptor through which another process can read the memory, if there is one.
+    /// A descriptor through which another process can read the memory, if there is one. There is none for memory on the
+    /// disk, because that process could not tell that a page was lost.
     ///
     /// The descriptor gets a lock that says whether the caller can revoke that process's mapping. The kernel keeps the
     /// lock until the last mapping and the last copy of the descriptor are gone.
@@ -273,10 +286,7 @@ impl LentMemory {
             }
         }
         let access = self.access.lock_unpoisoned();
-        let descriptor = self.mapping.lent().filter(|_| *access != Access::Closed)?;
-        if self.memfd().is_none() {
-            return descriptor.try_clone_to_owned().ok();
-        }
+        let descriptor = self.memfd().and(self.mapping.lent()).filter(|_| *access != Access::Closed)?;
         let own = OwnedFd::from(File::open(format!("/proc/self/fd/{}", descriptor.as_raw_fd())).ok()?);
         lock(&own, libc::F_OFD_SETLK, libc::F_RDLCK, if is_revocable { REVOCABLE } else { IRREVOCABLE }).ok()?;
         Some(own)

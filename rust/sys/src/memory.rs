@@ -458,12 +458,12 @@ impl Mapping {
         Ok(mapping)
     }
 
-    /// As [`lendable`](Self::lendable), in a file without a name on the disk of `folder`. Its pages take no memory before
+    /// Memory that cannot be shared, in a file without a name on the disk of `folder`. Its pages take no memory before
     /// they are written. When programs need the memory, the kernel moves the pages to the disk instead of killing a
     /// process, and reads them again when they are touched.
     ///
     /// # Errors
-    /// As there; `folder` is in memory itself, or its disk lacks the space or cannot reserve it.
+    /// As [`lendable`](Self::lendable); `folder` is in memory itself, or its disk lacks the space or cannot reserve it.
     pub fn on_disk(folder: &Path, len: usize) -> io::Result<Self> {
         assert!(len > 0 && len.is_multiple_of(PAGE_BYTES), "a mapping is a whole number of pages");
         check_available(len)?;
@@ -473,9 +473,6 @@ impl Mapping {
         let mut mapping = Self::shared(file.into(), len)?;
         (mapping.is_on_disk, mapping.write_errors) = (true, write_errors);
         mapping.writable = Some(mapping.duplicate_file()?);
-        // Without permissions, a process that gets the descriptor cannot open the file again for writing.
-        let reading = mapping.keep_for_reading().and_then(|writable| Ok(fchmod(writable, Mode::empty())?));
-        mapping.is_shareable = reading.is_ok();
         Ok(mapping)
     }
 

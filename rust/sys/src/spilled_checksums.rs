@@ -1,4 +1,4 @@
-//! A checksum for each page that has spilled, so that what a disk has corrupted is never served.
+//! A checksum for each page that is on the disk, so that what a disk has corrupted is never served.
 //!
 //! They stay in memory, and take a 1,024th of what has spilled. Stores hold the lock for writing, so that a page and its
 //! checksum change together.
@@ -57,6 +57,16 @@ impl SpilledChecksums {
         let sums = sums.collect();
         self.pieces.write_unpoisoned().insert(piece.start / PIECE_BYTES, sums);
         self.start.store(piece.start, Ordering::Relaxed);
+    }
+
+    /// Adds the missing pieces of a content that is on the disk from the start. Their pages are checked once they are stored.
+    pub fn cover(&self, content_bytes: usize) {
+        let mut pieces = self.pieces.write_unpoisoned();
+        for start in (0..content_bytes).step_by(PIECE_BYTES) {
+            let pages = PIECE_BYTES.min(content_bytes - start) / PAGE_BYTES;
+            pieces.entry(start / PIECE_BYTES).or_insert_with(|| vec![UNWRITTEN; pages]);
+        }
+        self.start.store(start_of(&pieces), Ordering::Relaxed);
     }
 
     /// Removes a piece that is in memory again. The caller keeps stores out.

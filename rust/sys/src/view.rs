@@ -2,16 +2,15 @@
 //!
 //! The owner passes on a descriptor (see [`crate::memory::Mapping::lendable`]). The memory stays mapped with its last
 //! content, even after the owner has ended. What if the owner shrinks it? A touch would then kill this process, so
-//! memory that can shrink is refused, unless it is a file of this user or of root, who could kill this process anyway.
+//! memory that can shrink is refused. So is a file on a disk, whose pages read as zeros if the disk fails to write them.
 //! Only the owner can tell whether the content is still valid.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
-use rustix::fs::{FileType, SealFlags, Stat, fcntl_get_seals, fstat, fstatfs};
+use rustix::fs::{SealFlags, fcntl_get_seals, fstat, fstatfs};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
-use rustix::process::geteuid;
 
 use crate::copying;
 use crate::memory::{PAGE_BYTES, Span, kernel_page_bytes};
@@ -106,19 +105,13 @@ pub fn replace(at: Span, descriptor: BorrowedFd<'_>, offset: u64) -> io::Result<
 fn check(descriptor: BorrowedFd<'_>, offset: u64, len: usize) -> io::Result<()> {
     let file = fstat(descriptor)?;
     let is_plain = fstatfs(descriptor)?.f_type == PLAIN;
-    let is_safe = if is_plain { fcntl_get_seals(descriptor)?.contains(SealFlags::SHRINK) } else { is_trusted(&file) };
+    let is_safe = is_plain && fcntl_get_seals(descriptor)?.contains(SealFlags::SHRINK);
     let size = u64::try_from(file.st_size).unwrap_or(0);
     let inside = offset.checked_add(len as u64).is_some_and(|end| end <= size);
     if !is_safe || !inside || len == 0 {
         return Err(io::ErrorKind::InvalidData.into());
     }
     Ok(())
-}
-
-/// Whether a file on a disk has no name, by which others could open it, and belongs to this user or to root.
-fn is_trusted(file: &Stat) -> bool {
-    let is_regular = FileType::from_raw_mode(file.st_mode) == FileType::RegularFile;
-    is_regular && file.st_nlink == 0 && [0, geteuid().as_raw()].contains(&file.st_uid)
 }
 
 impl Drop for View {
@@ -132,8 +125,6 @@ impl Drop for View {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use rustix::fs::{FallocateFlags, MemfdFlags, memfd_create};
 
     use super::*;
@@ -145,11 +136,7 @@ mod tests {
 
     #[test]
     fn view_shows_the_owners_writes() {
-        check_view(Mapping::lendable("lent", 4 * PAGE_BYTES).expect("memory"));
-        check_view(Mapping::on_disk(Path::new(env!("CARGO_MANIFEST_DIR")), 4 * PAGE_BYTES).expect("a file"));
-    }
-
-    fn check_view(mapping: Mapping) {
+        let mapping = Mapping::lendable("lent", 4 * PAGE_BYTES).expect("memory");
         let view = View::take(handed_over(&mapping), 5000, 6000).expect("it cannot shrink");
         mapping.span().part(5000, 3).expect("inside").copy_from(b"abc");
         let mut seen = [0; 3];

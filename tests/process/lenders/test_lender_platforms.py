@@ -1,5 +1,6 @@
 """Lenders on other kernels, and on disks that are full, fail, or are memory."""
 
+import ctypes
 import os
 import shutil
 import subprocess
@@ -13,11 +14,13 @@ from tests.process.caches.test_caches import PATIENT_MS
 from tests.process.conftest import MIB, PROGRAMS, Pool, content_of
 from tests.process.lenders.test_owner_first import holders
 from tests.waiting import wait_until
+from weft.client.regions.region import Mode
 from weft.errors import WeftError
 
 pytestmark = pytest.mark.process
 
 Mount = Callable[..., Path]
+PROCESS_MADVISE, PAGEOUT = 440, 21
 
 
 @pytest.fixture
@@ -47,6 +50,16 @@ def disk_on_small_host(mount: Mount, size_bytes: int) -> Path:
         pytest.skip("needs mkfs.ext4")
     subprocess.run(["mkfs.ext4", "-q", "-N", "512", "-O", "^has_journal", image], check=True)
     return mount("disk", "-o", "loop", image)
+
+
+def reclaim_file_pages(pid: int) -> None:
+    """Do to a process's mappings of unnamed files what memory pressure would."""
+    process = os.pidfd_open(pid)
+    for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+        if line.endswith("(deleted)") and "/#" in line:
+            start, end = (int(address, 16) for address in line.split()[0].split("-"))
+            ctypes.CDLL(None).syscall(PROCESS_MADVISE, process, (ctypes.c_size_t * 2)(start, end - start), 1, PAGEOUT, 0)
+    os.close(process)
 
 
 def spill_trouble(pool: Pool, node_id: str) -> str:
@@ -117,3 +130,24 @@ def test_only_replica_on_a_disk_that_fails_is_an_error_and_not_zeros(pool: Pool,
     with pytest.raises(WeftError), region.attach("exclusive") as memory:
         memory.read(19 * MIB, 4_096, timeout_ms=500)
     wait_until(lambda: region.refresh().info.state != "ready")
+
+
+@pytest.mark.parametrize("mode", ["read", "private"])
+def test_pages_that_a_disk_under_overlayfs_has_lost_are_an_error(pool: Pool, mount: Mount, mode: Mode) -> None:
+    disk, content = disk_on_small_host(mount, 2 << 30), content_of(20 * MIB)
+    for name in ("lower", "upper", "work"):
+        (disk / name).mkdir()
+    layers = ",".join(f"{name}dir={disk / name}" for name in ("lower", "upper", "work"))
+    root = mount("root", "-t", "overlay", "-o", layers, "none")
+    node = pool.lend("thin", 256, WEFT_DATA_DIR=str(root / "data"), WEFT_LEND_TO_DISK="on")
+    region = pool.cluster.region("alone", size=80 * MIB, lenders=1).wait_ready()
+    assert holders(region) == {"thin"}
+    # The kernel may write the pages, and the lender notice the failure, at any time.
+    with suppress(WeftError):
+        with region.attach("exclusive") as memory:
+            memory.write(0, content)
+        region.seal()
+        with region.attach(mode) as memory:
+            subprocess.run(["sync", "--file-system", disk], check=False, capture_output=True)
+            reclaim_file_pages(node.child.pid)
+            assert memory.read(0, len(content), timeout_ms=500) == content

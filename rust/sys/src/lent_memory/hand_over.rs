@@ -45,6 +45,10 @@ impl LentMemory {
         if content >= memory.mapping.len() || in_memory > memory.movable || file.is_none() && !spilled.is_empty() {
             return Err(malformed());
         }
+        if memory.mapping.is_on_disk() {
+            // Version 0.4 passes no checksums for it.
+            memory.checksums.cover(memory.movable);
+        }
         if let Some(file) = file {
             if !spilled.is_empty() {
                 memory.map_in_place(&spilled, file.as_fd())?;

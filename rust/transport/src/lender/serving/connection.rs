@@ -523,7 +523,7 @@ impl Connection {
             // Most answers leave in one send. If this one does not, its time starts then.
             self.deadline = None;
         }
-        self.outgoing = Some(Outgoing { head, parts, sent: 0, length, keep, _blocks: held, staged });
+        self.outgoing = Some(Outgoing { head, parts, sent: 0, length, keep, has_waited: false, _blocks: held, staged });
     }
 
     /// Sends what it can of the answer. Returns whether anything moved.
@@ -540,7 +540,10 @@ impl Connection {
             }
             _ => None,
         };
+        let verified = outgoing.verified_again()?;
+        outgoing.has_waited = true;
         let sent = match outgoing.sent {
+            _ if !verified.is_empty() => self.stream.send(&verified, Wait::No),
             0 if outgoing.parts.is_empty() => self.stream.send(&[Span::of_const(&outgoing.head)], Wait::No),
             0 if JUST_OVER_A_SEGMENT.contains(&outgoing.length) && self.stream.plain().is_some() => {
                 self.stream.send(&unsent(outgoing, 0, FIRST_BYTES), Wait::No)

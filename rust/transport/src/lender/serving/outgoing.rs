@@ -14,6 +14,9 @@ use super::requests::Answer;
 use crate::cache::pages::Block;
 use crate::{Extent, parts};
 
+/// About what one send accepts, so that few pages are verified in vain.
+const VERIFIED_BYTES_MAX: usize = 256 << 10;
+
 /// An answer being sent.
 pub struct Outgoing {
     /// The header, and the body of a small answer.
@@ -26,6 +29,8 @@ pub struct Outgoing {
     pub length: usize,
     /// The extent that `parts` belong to, and the generation that its gate must still admit.
     pub keep: Option<(Arc<Extent>, u64)>,
+    /// Whether sending was tried before. The kernel may have read pages from the disk again since they were verified.
+    pub has_waited: bool,
     /// The blocks of a cache that `parts` belong to.
     pub _blocks: Vec<Arc<Block>>,
     /// The buffer behind `parts`, and the parts that follow, of an answer from GPU memory.
@@ -33,6 +38,22 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
+    /// The next spans, verified again, of an answer from the disk that has waited; none for any other answer.
+    ///
+    /// # Errors
+    /// The disk has lost a page meanwhile, so the answer must not be completed.
+    pub fn verified_again(&self) -> io::Result<Vec<Span>> {
+        let keep = self.keep.as_ref().filter(|_| self.has_waited && self.sent < self.length);
+        let Some(memory) = keep.and_then(|(extent, _)| extent.lent_memory()).filter(|memory| memory.uses_disk()) else {
+            return Ok(Vec::new());
+        };
+        let start = self.sent.saturating_sub(self.head.len());
+        if !parts(&self.parts, start, start + VERIFIED_BYTES_MAX).all(|part| memory.verify_part(part)) {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        Ok(unsent(self, self.sent, VERIFIED_BYTES_MAX))
+    }
+
     /// Continues with the next part of an answer from GPU memory. Returns whether there is one.
     pub fn take_next_part(&mut self) -> io::Result<bool> {
         let Some((buffer, rest)) = &mut self.staged else { return Ok(false) };
