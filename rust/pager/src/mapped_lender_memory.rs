@@ -4,7 +4,7 @@
 //! copy, the lender's own, and touch it without a fault. It stays readable if the lender ends.
 //!
 //! What if the content changes? A region is unsealed only when no program has it attached. A program whose attachment was
-//! closed from outside may still have the mapping, which the kernel does not revoke, and sees what is written later.
+//! closed from outside may still have the mapping, so the lender moves to a copy before it accepts a writer.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;

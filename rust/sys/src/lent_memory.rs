@@ -19,6 +19,7 @@
 //! It is lost too if a page fails its checksum when it is [verified](LentMemory::verify).
 
 mod hand_over;
+mod leaving_readers;
 
 use std::fs::File;
 use std::io;

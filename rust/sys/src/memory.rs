@@ -430,6 +430,22 @@ impl Mapping {
         Ok(mapping)
     }
 
+    /// Maps the memfd of `other` in place of its own, whose descriptors then refer to that too. Both are
+    /// [with holes](Self::with_holes), and have the same content.
+    pub(crate) fn take_file_of(&self, other: &Self) -> io::Result<()> {
+        assert_eq!(self.len, other.len);
+        let writable = other.writable.as_ref().expect("an extent keeps a writable descriptor");
+        let (permissions, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED | MapFlags::FIXED);
+        // SAFETY: the kernel replaces our own mapping in one step, by pages with the same content.
+        unsafe { mmap(self.base.cast(), self.len, permissions, flags, writable, 0)? };
+        for (new, own) in other.file.iter().zip(&self.file).chain(other.writable.iter().zip(&self.writable)) {
+            // SAFETY: both descriptors are live, and stay so.
+            let result = unsafe { libc::dup3(new.as_raw_fd(), own.as_raw_fd(), libc::O_CLOEXEC) };
+            assert!(result >= 0, "replacing an open descriptor needs no resources");
+        }
+        Ok(())
+    }
+
     /// Describes the memory of an extent.
     pub(crate) fn pack(&self, parcel: &mut Parcel) {
         parcel.file(self.writable.as_ref().expect("an extent keeps a writable descriptor"));

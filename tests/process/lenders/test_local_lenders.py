@@ -16,10 +16,10 @@ from weft.model.errors import PageUnavailable, TimedOut, WeftError
 pytestmark = pytest.mark.process
 
 
-def mapped_extents() -> int:
-    """Return how many extents of lenders this process has mapped for reading. One may be mapped more than once."""
+def mapped_extents() -> set[str]:
+    """The inodes of the lenders' extents that this process has mapped for reading."""
     lines = Path("/proc/self/maps").read_text().splitlines()
-    return len({line.split()[4] for line in lines if "r--s" in line and "(deleted)" in line})
+    return {line.split()[4] for line in lines if "r--s" in line and "(deleted)" in line}
 
 
 def read_repeatedly(memory: Attachment, content: bytes, offset: int) -> None:
@@ -42,7 +42,32 @@ def test_local_pages_are_read_from_shared_memory(pool: Pool) -> None:
             # memcpy may go backwards after it touched the first page, which then comes again with the last batch.
             counters = own.stats().counters
             assert counters["near_read_bytes"] == len(content) + 4096 * counters["pages_present"]
-    assert mapped_extents() == 0
+    assert not mapped_extents()
+
+
+def test_detached_reader_keeps_the_sealed_content(pool: Pool) -> None:
+    old, new = content_of(8 * MIB, "old"), content_of(4 * MIB, "new")
+    region = pool.filled("sealed", old)
+    with region.attach("read") as reader:
+        view = reader.buffer
+        assert reader.stats().shared_bytes == len(old)
+        pool.command("region", "detach", "sealed")
+        with region.unseal().attach("exclusive") as writer:
+            writer.write(0, new)
+        assert bytes(view) == old
+        del view
+    with region.seal().attach("read") as reader:
+        assert (reader.stats().shared_bytes, bytes(reader.buffer)) == (len(old), new + old[len(new) :])
+
+
+def test_extents_are_not_copied_once_their_readers_have_detached(pool: Pool) -> None:
+    region = pool.filled("sealed", content_of(8 * MIB))
+    with region.attach("read"):
+        before = mapped_extents()
+    with region.unseal().attach("exclusive") as writer:
+        writer.write(0, bytes(8 * MIB))
+    with region.seal().attach("read"):
+        assert mapped_extents() == before
 
 
 def test_region_restricted_to_tcp_maps_nothing(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -52,7 +77,7 @@ def test_region_restricted_to_tcp_maps_nothing(pool: Pool, monkeypatch: pytest.M
     with region.attach("read") as memory:
         assert bytes(memory.buffer) == content
         assert memory.stats().counters.get("near_read_bytes", 0) == 0
-        assert mapped_extents() == 0
+        assert not mapped_extents()
 
 
 def test_flushed_writes_are_visible_in_mapping(pool: Pool) -> None:
@@ -92,10 +117,10 @@ def test_killed_local_lender_never_reads_as_zeros(pool: Pool) -> None:
         with pytest.raises(PageUnavailable):
             read_repeatedly(memory, content, lost + 4096)
         assert memory.read(kept, 4096) == content[kept : kept + 4096]
-        while mapped_extents() > 1:
+        while len(mapped_extents()) > 1:
             assert time.monotonic() < end, "memory of a dead lender stays mapped"
             time.sleep(0.01)
-    assert mapped_extents() == 0
+    assert not mapped_extents()
 
 
 @contextlib.contextmanager
@@ -150,7 +175,7 @@ def test_killed_local_peer_never_reads_as_zeros(pool: Pool) -> None:
                 peer.read_now(right, seen, timeout_ms=2000)
                 assert seen == content
         assert time.monotonic() < end
-        while mapped_extents() > 0:
+        while mapped_extents():
             assert time.monotonic() < end, "memory of a dead peer stays mapped"
             time.sleep(0.01)
 

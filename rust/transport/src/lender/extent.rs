@@ -18,6 +18,7 @@ use weft_sys::parcel::{Parcel, Unpacking};
 use weft_wire::{Code, Range, Refusal, STRIPE_BYTES, Unflushed};
 
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
+use crate::lender::detached_readers::DetachedReaders;
 use crate::lender::partial_pages::{FILL_BYTES_MAX, PartialPages};
 use crate::lender::undo_log::{Content, UndoLog};
 use crate::lender::undo_log_file::{InheritedFiles, UndoLogFile};
@@ -103,6 +104,7 @@ pub struct Extent {
     memory: Memory,
     pub(crate) released: AtomicBool,
     writers: Mutex<Writers>,
+    pub(crate) detached_readers: DetachedReaders,
     /// Undoes what the writer has written since its last flush; `None` if there is nothing to undo.
     undo_log: Mutex<Option<UndoLog>>,
     undo_log_file: Arc<UndoLogFile>,
@@ -154,6 +156,7 @@ impl Extent {
             memory,
             released: AtomicBool::new(false),
             writers: Mutex::new(Writers::new()),
+            detached_readers: DetachedReaders::default(),
             undo_log: Mutex::new(None),
             undo_log_file,
             torn: AtomicU64::new(0),

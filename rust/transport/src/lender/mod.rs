@@ -5,6 +5,7 @@
 //! machine's programs need the memory.
 
 pub(crate) mod attachment_generation;
+mod detached_readers;
 pub(crate) mod disk_watch;
 pub(crate) mod extent;
 pub(crate) mod partial_pages;
