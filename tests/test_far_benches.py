@@ -92,9 +92,7 @@ def test_way_without_enough_memory_is_left_out(
 
     monkeypatch.setattr(suite, "_program", lambda *_: sample(2.0))
     monkeypatch.setattr(suite, "ROUNDS", 1)
-    rows = suite._compare(
-        "sort", {suite.WEFT: lambda *_: sample(5.0), "swap to a file": swap}
-    )
+    rows = suite._compare("sort", {suite.WEFT: lambda *_: sample(5.0), "swap to a file": swap})
     assert {row.name: (row.ratio, row.kept) for row in rows if "25%" in row.name or "50%" in row.name} == {
         "sort, 50%, weft": (2.5, False),
         "sort, 50%, swap to a file": (3.0, None),

@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::retry_on_intr;
-use rustix::mm::{MapFlags, ProtFlags, mmap};
+use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous};
 
 use crate::lock::{MutexExt, RwLockExt};
 use crate::memory::{Mapping, PAGE_BYTES, Span, kernel_page_bytes};
@@ -119,8 +119,25 @@ impl LentMemory {
     /// As [`Mapping::on_disk`].
     pub fn on_disk(folder: &Path, len: usize, content: usize) -> io::Result<Self> {
         let memory = Self::new(Mapping::on_disk(folder, len)?, content);
-        memory.checksums.cover(memory.movable);
-        Ok(memory)
+        memory.distrust_disk().map(|()| memory)
+    }
+
+    /// For memory that is a file from the start: checks its content, and moves the bitmap out of the file. A page whose bit the
+    /// disk had lost would be served as zeros. No other thread may use the memory yet.
+    fn distrust_disk(&self) -> io::Result<()> {
+        self.checksums.cover(self.movable);
+        let (tail, permissions) = (self.tail(), ProtFlags::READ | ProtFlags::WRITE);
+        let mut bytes = vec![0; tail.len()];
+        tail.try_copy_to(&mut bytes)?;
+        // SAFETY: the range is a part of our own mapping, and no Rust reference into it exists.
+        unsafe { mmap_anonymous(tail.base().cast(), tail.len(), permissions, MapFlags::PRIVATE | MapFlags::FIXED)? };
+        tail.copy_from(&bytes);
+        Ok(())
+    }
+
+    /// The bitmap, from the start of the kernel's page in which it begins.
+    fn tail(&self) -> Span {
+        self.mapping.span().part(self.movable, self.mapping.len() - self.movable).expect("inside the mapping")
     }
 
     /// Allocates `len` bytes that can spill.

@@ -58,7 +58,9 @@ def reclaim_file_pages(pid: int) -> None:
     for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
         if line.endswith("(deleted)") and "/#" in line:
             start, end = (int(address, 16) for address in line.split()[0].split("-"))
-            ctypes.CDLL(None).syscall(PROCESS_MADVISE, process, (ctypes.c_size_t * 2)(start, end - start), 1, PAGEOUT, 0)
+            ctypes.CDLL(None).syscall(
+                PROCESS_MADVISE, process, (ctypes.c_size_t * 2)(start, end - start), 1, PAGEOUT, 0
+            )
     os.close(process)
 
 

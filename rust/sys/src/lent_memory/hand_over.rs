@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Access, LentMemory};
+use super::{Access, LentMemory, write_all_at};
 use crate::lock::{MutexExt, RwLockExt};
 use crate::memory::Mapping;
 use crate::parcel::{Parcel, Unpacking, malformed};
@@ -21,6 +21,10 @@ impl LentMemory {
     pub fn pack(&self, parcel: &mut Parcel) {
         self.is_frozen.store(true, Ordering::Release);
         let file = self.file.lock_unpoisoned();
+        if let Some(on_disk) = self.mapping.writable.as_ref().filter(|_| self.mapping.is_on_disk()) {
+            // The successor takes the bitmap from the file.
+            self.lose_unless(write_all_at(on_disk.as_fd(), self.tail(), self.movable).is_ok());
+        }
         self.mapping.pack(parcel);
         parcel.size(self.content);
         parcel.size(self.in_memory.load(Ordering::Relaxed));
@@ -45,16 +49,15 @@ impl LentMemory {
         if content >= memory.mapping.len() || in_memory > memory.movable || file.is_none() && !spilled.is_empty() {
             return Err(malformed());
         }
-        if memory.mapping.is_on_disk() {
-            // Version 0.4 passes no checksums for it.
-            memory.checksums.cover(memory.movable);
-        }
         if let Some(file) = file {
             if !spilled.is_empty() {
                 memory.map_in_place(&spilled, file.as_fd())?;
             }
             *memory.write_errors.write_unpoisoned() = Some(Arc::clone(&file.1));
             (memory.access, memory.file) = (Access::Closed.into(), Some(file).into());
+        }
+        if memory.mapping.is_on_disk() {
+            memory.distrust_disk()?;
         }
         if memory.memfd().is_some() && memory.movable > 0 {
             let (memfd, rest_bytes) = (memory.mapping.duplicate_file()?, memory.mapping.len() - memory.movable);
