@@ -95,7 +95,6 @@ def test_incomplete_or_unsupported_folder_is_refused(place: Folder, files: dict[
     [
         ({"b.csv": b"v\n2\n"}, "skipped .b.csv"),
         ({"a.parquet.bak": part(1)}, "a copy"),
-        ({"_delta_log/0.json": b"{}"}, "transaction log"),
         ({"_temporary/0/b.parquet": part(2)}, "rows may be missing"),
         ({"train-00000-of-00002.parquet": part(2)}, "only 1 of the 2 files"),
         ({"b.parquet": part(2), "_metadata": summary("b.parquet")}, "a.parquet is loaded although"),

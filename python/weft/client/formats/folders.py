@@ -3,17 +3,15 @@
 import json
 import re
 import warnings
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Final
 
-from weft.client.formats.location import Location
+from weft.client.formats.location import Files, Location
 from weft.client.formats.recognition import Format, UnsupportedFormatError, format_of
 from weft.client.formats.safetensors import read_weight_map
-
-Files = Mapping[str, Location]
-"""By their paths relative to the folder."""
+from weft.client.formats.table_logs import current_parts
 
 INDEX_SUFFIX: Final = re.compile(r"\.safetensors(\.\w+)?\.index(\.\w+)?\.json$")
 """It may include a variant, such as `fp16`."""
@@ -28,7 +26,6 @@ _PARQUET_SUFFIXES: Final = (".parquet", ".pq", ".parq")
 _NOT_DATA: Final = re.compile(
     r"((^|/)(readme|licen[cs]e|notice|manifest)|\.(md|txt|json|ya?ml|crc|md5|sha\d+)|_\$folder\$)$", re.IGNORECASE
 )
-_TABLE_LOG: Final = re.compile(r"(^|/)((_delta_log|\.hoodie|_spark_metadata)/|metadata/[^/]*\.metadata\.json$)")
 
 
 def choose_files(folder: Location) -> tuple[Format, Files]:
@@ -39,7 +36,7 @@ def choose_files(folder: Location) -> tuple[Format, Files]:
     visible = {name: file for name, file in files.items() if not _HIDDEN.search(name)}
     if weights := _model_files(folder, visible):
         return "index" if weights[0].endswith(".json") else "safetensors", {name: files[name] for name in weights}
-    parts = _table_files(folder, visible)
+    parts = current_parts(files, _table_files(folder, visible))
     _check_table(folder, files, parts)
     return "parquet", parts
 
@@ -120,12 +117,6 @@ def _check_table(folder: Location, files: Files, parts: Files) -> None:
         _warn(folder, f"{copies[0]} is loaded as a part; remove it if it is a copy of another")
     if any(name.startswith("_temporary/") for name in files):
         _warn(folder, "a job has left files in _temporary, so rows may be missing; load it when the job has succeeded")
-    if log := next(filter(_TABLE_LOG.search, files), None):
-        _warn(
-            folder,
-            f"its transaction log ({log}) is ignored, so deleted rows may be loaded; read the table with its own "
-            "library, and pass it to share()",
-        )
 
 
 def _numbering_gap(names: Collection[str]) -> str | None:

@@ -21,6 +21,8 @@ from weft.model.errors import BadArgument
 from weft.model.url_redaction import redact, redacted_errors
 
 PathOrUrl = str | os.PathLike[str]
+Files = Mapping[str, "Location"]
+"""By their paths relative to a folder."""
 
 _CREDENTIALS: Final = re.compile(r"^(?!arn:)/?[^/]*:[^@]*@|\?(.*&)?([\w-]*signature|sig)=", re.IGNORECASE)
 """What remains in the path if a protocol takes no login or signature from its URLs."""
