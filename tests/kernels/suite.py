@@ -1,6 +1,6 @@
 """Runs the tests of paging and fork on older kernels, as an ordinary user (`make test-kernels`).
 
-Each part is prepared on this machine and then runs in a new guest. The kernel 6.12 has every feature that Weft uses,
+Each part is prepared on this machine and then runs in a new guest. The kernel 6.12 lacks only eviction by moving,
 so `--kernel 6.12` shows whether a failure is due to an older kernel or to the guest.
 """
 

@@ -161,8 +161,8 @@ class RegionMemory(Closeable):
         """Whether only this program's own code, not the kernel, may touch missing pages.
 
         Without privileges the kernel reports only faults of user code. A `read(2)` directly into a missing page then
-        fails with EFAULT. `prefetch` the range first, or read into a buffer and copy; `weft doctor` says which
-        privilege is missing.
+        fails with EFAULT, or returns a short count. `prefetch` the range first, or read into a buffer and copy;
+        `weft doctor` says which privilege is missing.
         """
         return self._open_window().user_mode_only
 

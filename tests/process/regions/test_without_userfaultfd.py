@@ -113,6 +113,21 @@ def test_system_call_needs_a_prefetch(pool, data):
     assert "prefetch()" in done.stderr
 
 
+def test_read_of_a_file_reports_where_it_stopped(pool, data):
+    program = """
+        memory, file = cluster.region("data").attach("private"), os.memfd_create("ones")
+        os.write(file, ones := b"\\1" * len(content))
+        memory.prefetch(0, 100)
+        count = os.preadv(file, [memory.buffer], 0)
+        try:
+            (buffered := open(file, "rb")).seek(0)
+            buffered.readinto(memory.buffer)
+        except OSError as error:
+            print(error.strerror, 0 < count < len(content), memory.buffer == ones[:count] + content[count:])
+    """
+    assert run(pool, program).stdout == "Bad address True True\n"
+
+
 def test_array_is_copied_if_it_fits_and_paged_otherwise(pool, data):
     program = """
         x = cluster.array("x", (4, 4 << 20), "u1")

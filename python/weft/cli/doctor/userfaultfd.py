@@ -17,7 +17,7 @@ def check_userfaultfd(report: Mapping[str, str | int | bool]) -> list[Finding]:
         return [_check_privilege(report), _check_attaching(report), _check_eviction(report)]
     found, _, remedy = obstacle.partition("; ")
     if pages_by_signals(report):
-        meaning = "page faults are slower, and a system call such as read(2) into a non-resident page fails with EFAULT"
+        meaning = "page faults are slower, and a system call such as read(2) into a non-resident page fails or stops short"
         return [
             missing("userfaultfd", found, meaning=meaning, remedy=remedy),
             ok("attach regions", "works here, with mprotect and a signal handler instead of userfaultfd", needed=True),
@@ -35,7 +35,7 @@ def _check_privilege(report: Mapping[str, str | int | bool]) -> Finding:
     return limited(
         "userfaultfd",
         "available for user-mode faults only",
-        meaning="a system call such as read(2) into a non-resident page fails with EFAULT; direct access works",
+        meaning="a system call such as read(2) into a non-resident page fails or stops short; direct access works",
         remedy=f"prefetch such ranges first, or {advise_on_kernel_faults()}{device}",
     )
 

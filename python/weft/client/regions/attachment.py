@@ -148,7 +148,7 @@ class Attachment:
         programs.
 
         Without access to /dev/userfaultfd, `numpy.load` and `numpy.fromfile` read through a temporary copy, and other
-        system calls, such as that of `numpy.save`, raise OSError on remote pages.
+        system calls, such as that of `numpy.save`, raise OSError on remote pages or return a short count.
 
         Raises:
             BadArgument: The attachment is not `exclusive`, or has other buffers.

@@ -149,7 +149,7 @@ class Region:
                 memory pressure on the program, its cgroup or the machine. `Attachment.set_local` changes the limit.
             touch_order: Prefetch in the `touch_order()` of an earlier attachment.
             inline_faults: With `read`, fetch each page on the faulting thread. System calls such as `write(2)` then
-                fail with EFAULT on remote pages.
+                fail with EFAULT on remote pages, or return a short count.
             reuse_pages: Ignored. It is accepted for compatibility.
             fault_timeout: How many seconds a fault may wait for a lender. Default: 5.
             congestion: The TCP congestion control algorithm.
