@@ -49,6 +49,7 @@ def iceberg(version: int, data_files: int, delete_files: int = 0, columns: str =
         (PARTS | checkpoint(5, ADD_A, ADD_B) | delta(6, {"remove": ADD_B["add"]}), [1]),
         ({f"day/{name}": content for name, content in (PARTS | delta(0, ADD_B)).items()} | {"z": part(3)}, [2, 3]),
         (PARTS | {"_spark_metadata/0": b"v1\n" + lines({"path": f"file:///old/{B}", "action": "add"})}, [2]),
+        (PARTS | {"metadata/survey.metadata.json": b"{}"}, [1, 2]),
         (PARTS | iceberg(9, 1) | iceberg(10, 2), [1, 2]),
         (HUDI_PARTS | {".hoodie/20.inflight": b"", ".hoodie/20.commit": b"{}"}, [1, 2]),
     ],

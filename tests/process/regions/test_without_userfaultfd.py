@@ -193,7 +193,13 @@ def test_library_loaded_after_attaching_cannot_replace_a_childs_handler(pool, da
 def test_library_loaded_after_attaching_reads_the_right_bytes(pool, data, tmp_path, scope):
     source, library = PROGRAMS / "late_library.c", tmp_path / "late.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-pthread", source, "-ldl", "-o", library], check=True)
-    names = "protected protected_with_key protected_through_dlsym with_own_handler in_thread_without_signals".split()
+    names = [
+        "protected",
+        "protected_with_key",
+        "protected_through_dlsym",
+        "with_own_handler",
+        "in_thread_without_signals",
+    ]
     program = f"""
         arrays = {{name: cluster.region("data").attach("private").numpy() for name in {names}}}
         library = ctypes.CDLL("{library}", os.{scope})

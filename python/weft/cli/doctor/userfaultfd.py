@@ -17,7 +17,9 @@ def check_userfaultfd(report: Mapping[str, str | int | bool]) -> list[Finding]:
         return [_check_privilege(report), _check_attaching(report), _check_eviction(report)]
     found, _, remedy = obstacle.partition("; ")
     if pages_by_signals(report):
-        meaning = "page faults are slower, and a system call such as read(2) into a non-resident page fails or stops short"
+        meaning = (
+            "page faults are slower, and a system call such as read(2) into a non-resident page fails or stops short"
+        )
         return [
             missing("userfaultfd", found, meaning=meaning, remedy=remedy),
             ok("attach regions", "works here, with mprotect and a signal handler instead of userfaultfd", needed=True),

@@ -1,7 +1,7 @@
-"""Finds the current Parquet files of a table that has a transaction log. Its folder also keeps outdated and uncommitted ones.
+"""Finds the current Parquet files of a table with a transaction log, whose folder also keeps outdated ones.
 
-The logs of Delta Lake and of Spark's streaming sink are replayed. Those of Iceberg and Hudi need Avro, so such a table is
-accepted only if all of its files are current.
+The logs of Delta Lake and of Spark's streaming sink are replayed. Those of Iceberg and Hudi need Avro, so such a table
+is accepted only if all of its files are current.
 """
 
 import gzip
@@ -14,8 +14,9 @@ from urllib.parse import unquote
 
 from weft.client.formats.location import Files, Location
 
+_ICEBERG_METADATA: Final = re.compile(r"metadata/v?(?P<version>\d+)(-[^/]*|\.gz)?\.metadata\.json")
 _LOG: Final = re.compile(
-    r"(?P<root>(.*?/)??)((?P<kind>_delta_log|\.hoodie|_spark_metadata)/.*|metadata/[^/]*\.metadata\.json)"
+    rf"(?P<root>(.*?/)??)((?P<kind>_delta_log|\.hoodie|_spark_metadata)/.*|{_ICEBERG_METADATA.pattern})"
 )
 _DELTA_COMMIT: Final = re.compile(r"_delta_log/(?P<version>\d+)\.json")
 _DELTA_CHECKPOINT: Final = re.compile(r"_delta_log/(?P<version>\d+)\.checkpoint(\.\d+\.(?P<count>\d+))?\.parquet")
@@ -109,11 +110,8 @@ def _spark_parts(files: Files, parts: Files) -> set[str]:
 
 
 def _iceberg_parts(files: Files, parts: Files) -> set[str]:
-    def version_of(name: str) -> int:
-        return int(found[1]) if (found := re.match(r"metadata/v?(\d+)", name)) else -1
-
-    names = [name for name in files if name.startswith("metadata/") and name.endswith(".metadata.json")]
-    content = _content(files[newest := max(names, key=version_of)])
+    newest = max(filter(None, map(_ICEBERG_METADATA.fullmatch, files)), key=lambda found: int(found["version"]))[0]
+    content = _content(files[newest])
     table = json.loads(gzip.decompress(content) if newest.endswith(".gz.metadata.json") else content)
     summaries = {one["snapshot-id"]: one["summary"] for one in table.get("snapshots", [])}
     summary = summaries.get(table.get("current-snapshot-id"), {})

@@ -130,7 +130,7 @@ class Region:
         local: int | str | None = None,
         touch_order: bytes | None = None,
         inline_faults: bool = False,
-        reuse_pages: bool = False,
+        reuse_pages: bool = False,  # noqa: ARG002 - released programs pass it.
         fault_timeout: float | None = None,
         fault_timeout_ms: int | None = None,
         congestion: str | None = None,

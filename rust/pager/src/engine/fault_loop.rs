@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use weft_paging::faults::{Fault, FaultTable, Limits, Memory, Read};
 use weft_sys::clock;
 use weft_sys::cpu::Cpus;
-use weft_sys::memory::{Mapping, Span};
+use weft_sys::memory::Mapping;
 use weft_sys::readiness::{Interest, Waker};
 use weft_sys::spin::Spin;
 

@@ -20,7 +20,7 @@
 //! * What if it is in the compressed tier? See [`crate::compressed`].
 //! * What if a page is written through a pin, which the kernel does not track? See
 //!   [`crate::residency::pinned_page_checksums`].
-//! * What if the kernel counts a page as written that was only moved into the window? Its checksum tells, and it is not
+//! * What if a page counts as written, but still has the content of its home node? Its checksum tells, and it is not
 //!   sent; see [`crate::residency::lender_checksums`].
 
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Checksums of pages in local memory whose home nodes have the same content.
 //!
-//! The kernel counts a page that was moved into the window as written. Its checksum tells whether it really was. While a
+//! A checksum tells whether a page has changed, also where the kernel does not track writes or cannot see them. While a
 //! page has a checksum here, its home nodes have that content, whatever the program has done to the page since. So the
 //! checksum is forgotten when the page leaves or is dropped, and when other content was sent home. That is done after
 //! sending, because the program may have dropped the page and fetched its old content meanwhile. Whoever compares waits
