@@ -89,7 +89,6 @@ class RegionMemory(Closeable):
         rdma: Mapping[str, RdmaRecord] = MappingProxyType({}),
         touch_order: bytes | None = None,
         inline_faults: bool = False,
-        reuse_pages: bool = False,
     ) -> Self:
         """Map the region described by `bands`. `peers` are its lenders' addresses, and `grant` proves the right to use
         it.
@@ -123,7 +122,6 @@ class RegionMemory(Closeable):
             copies=copies,
             touch_order=touch_order,
             inline_faults=inline_faults,
-            reuse_pages=reuse_pages,
             fault_timeout_ms=fault_timeout_ms,
             outage_timeout_ms=round(outage_timeout_s * 1_000),
         )
@@ -163,8 +161,8 @@ class RegionMemory(Closeable):
         """Whether only this program's own code, not the kernel, may touch missing pages.
 
         Without privileges the kernel reports only faults of user code. A `read(2)` directly into a missing page then
-        fails with EFAULT. `prefetch` the range first, or read into a buffer and copy; `weft doctor` says which
-        privilege is missing.
+        fails with EFAULT, or returns a short count. `prefetch` the range first, or read into a buffer and copy;
+        `weft doctor` says which privilege is missing.
         """
         return self._open_window().user_mode_only
 

@@ -430,6 +430,22 @@ impl Mapping {
         Ok(mapping)
     }
 
+    /// Maps the memfd of `other` in place of its own, whose descriptors then refer to that too. Both are
+    /// [with holes](Self::with_holes), and have the same content.
+    pub(crate) fn take_file_of(&self, other: &Self) -> io::Result<()> {
+        assert_eq!(self.len, other.len);
+        let writable = other.writable.as_ref().expect("an extent keeps a writable descriptor");
+        let (permissions, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED | MapFlags::FIXED);
+        // SAFETY: the kernel replaces our own mapping in one step, by pages with the same content.
+        unsafe { mmap(self.base.cast(), self.len, permissions, flags, writable, 0)? };
+        for (new, own) in other.file.iter().zip(&self.file).chain(other.writable.iter().zip(&self.writable)) {
+            // SAFETY: both descriptors are live, and stay so.
+            let result = unsafe { libc::dup3(new.as_raw_fd(), own.as_raw_fd(), libc::O_CLOEXEC) };
+            assert!(result >= 0, "replacing an open descriptor needs no resources");
+        }
+        Ok(())
+    }
+
     /// Describes the memory of an extent.
     pub(crate) fn pack(&self, parcel: &mut Parcel) {
         parcel.file(self.writable.as_ref().expect("an extent keeps a writable descriptor"));
@@ -458,12 +474,12 @@ impl Mapping {
         Ok(mapping)
     }
 
-    /// As [`lendable`](Self::lendable), in a file without a name on the disk of `folder`. Its pages take no memory before
+    /// Memory that cannot be shared, in a file without a name on the disk of `folder`. Its pages take no memory before
     /// they are written. When programs need the memory, the kernel moves the pages to the disk instead of killing a
     /// process, and reads them again when they are touched.
     ///
     /// # Errors
-    /// As there; `folder` is in memory itself, or its disk lacks the space or cannot reserve it.
+    /// As [`lendable`](Self::lendable); `folder` is in memory itself, or its disk lacks the space or cannot reserve it.
     pub fn on_disk(folder: &Path, len: usize) -> io::Result<Self> {
         assert!(len > 0 && len.is_multiple_of(PAGE_BYTES), "a mapping is a whole number of pages");
         check_available(len)?;
@@ -473,9 +489,6 @@ impl Mapping {
         let mut mapping = Self::shared(file.into(), len)?;
         (mapping.is_on_disk, mapping.write_errors) = (true, write_errors);
         mapping.writable = Some(mapping.duplicate_file()?);
-        // Without permissions, a process that gets the descriptor cannot open the file again for writing.
-        let reading = mapping.keep_for_reading().and_then(|writable| Ok(fchmod(writable, Mode::empty())?));
-        mapping.is_shareable = reading.is_ok();
         Ok(mapping)
     }
 

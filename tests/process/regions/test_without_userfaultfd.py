@@ -113,6 +113,21 @@ def test_system_call_needs_a_prefetch(pool, data):
     assert "prefetch()" in done.stderr
 
 
+def test_read_of_a_file_reports_where_it_stopped(pool, data):
+    program = """
+        memory, file = cluster.region("data").attach("private"), os.memfd_create("ones")
+        os.write(file, ones := b"\\1" * len(content))
+        memory.prefetch(0, 100)
+        count = os.preadv(file, [memory.buffer], 0)
+        try:
+            (buffered := open(file, "rb")).seek(0)
+            buffered.readinto(memory.buffer)
+        except OSError as error:
+            print(error.strerror, 0 < count < len(content), memory.buffer == ones[:count] + content[count:])
+    """
+    assert run(pool, program).stdout == "Bad address True True\n"
+
+
 def test_array_is_copied_if_it_fits_and_paged_otherwise(pool, data):
     program = """
         x = cluster.array("x", (4, 4 << 20), "u1")
@@ -172,3 +187,24 @@ def test_library_loaded_after_attaching_cannot_replace_a_childs_handler(pool, da
         print(os.waitstatus_to_exitcode(os.wait()[1]))
     """
     assert run(pool, program).stdout == f"True\n{signal.SIGSEGV}\n"
+
+
+@pytest.mark.parametrize("scope", ["RTLD_LOCAL", "RTLD_DEEPBIND"])
+def test_library_loaded_after_attaching_reads_the_right_bytes(pool, data, tmp_path, scope):
+    source, library = PROGRAMS / "late_library.c", tmp_path / "late.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-pthread", source, "-ldl", "-o", library], check=True)
+    names = [
+        "protected",
+        "protected_with_key",
+        "protected_through_dlsym",
+        "with_own_handler",
+        "in_thread_without_signals",
+    ]
+    program = f"""
+        arrays = {{name: cluster.region("data").attach("private").numpy() for name in {names}}}
+        library = ctypes.CDLL("{library}", os.{scope})
+        for name, array in arrays.items():
+            (function := library[name]).restype = ctypes.c_size_t
+            print(function(ctypes.c_void_p(array.ctypes.data), ctypes.c_size_t(array.size)) == sum(content))
+    """
+    assert run(pool, program).stdout == "True\n" * len(names)
