@@ -115,6 +115,8 @@ pub struct AddressSpace {
     pub registered: RangeSet<u64>,
     /// The pages that cannot be written or evicted. Those without content get the zero page, which takes no memory.
     pub read_only: RangeSet<u64>,
+    /// The pages whose content a forked child does not get.
+    pub wiped: RangeSet<u64>,
     /// Whether nothing can evict its pages now: it is stopped, or has no agent.
     pub is_unresponsive: bool,
     /// How many writable pages it may map while the job is not paged.

@@ -41,9 +41,7 @@ fn record(process: &mut Process, range: Range<u64>, flags: Flags, is_empty: bool
     }
     if let Some(job) = STATE.job.get().filter(|_| process.is_paged() && !range.is_empty()) {
         job.call(Request::Register { start: range.start, end: range.end, is_empty });
-        if flags.is_read_only {
-            process.tell_protection(&range, true);
-        }
+        process.describe(&range, Flags::default(), flags);
         process.advise_forks(range, libc::MADV_DONTFORK);
     }
     note_size(process);
@@ -58,17 +56,14 @@ pub fn may_hold(len: usize) -> bool {
 
 /// Called before `mprotect`.
 pub fn make_writable(process: &mut Process, range: Range<u64>) {
-    let read_only = process.mappings.within(range.clone()).filter(|(_, flags)| flags.is_read_only);
-    read_only.for_each(|(part, _)| process.tell_protection(&part, false));
-    process.mappings.change(range, |flags| Flags { may_have_content: true, is_read_only: false, ..flags });
+    process.change(range, |flags| Flags { may_have_content: true, is_read_only: false, ..flags });
     note_size(process);
 }
 
 /// Called after `mprotect`.
 pub fn make_read_only(process: &mut Process, range: Range<u64>) {
     if range.end - range.start >= READ_ONLY_BYTES_MIN {
-        process.mappings.change(range.clone(), |flags| Flags { is_read_only: true, ..flags });
-        process.mappings.within(range).for_each(|(part, _)| process.tell_protection(&part, true));
+        process.change(range, |flags| Flags { is_read_only: true, ..flags });
     }
 }
 
@@ -82,7 +77,7 @@ pub fn note_alteration(range: &Range<u64>) -> bool {
 /// The same, for a change that no other flag records.
 pub fn alter(process: &mut Process, range: Range<u64>) {
     if note_alteration(&range) {
-        process.mappings.change(range, |flags| Flags { is_altered: true, ..flags });
+        process.change(range, |flags| Flags { is_altered: true, ..flags });
     }
 }
 

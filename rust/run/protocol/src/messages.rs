@@ -92,8 +92,8 @@ pub enum Request {
     Forked,
     /// Page an older mapping, which may have content unless it `is_empty`. A series of these ends with one that `is_last`.
     Adopt { start: u64, end: u64, is_empty: bool, is_last: bool },
-    /// A range has become read-only, or is about to become writable.
-    Protect { start: u64, end: u64, is_read_only: bool },
+    /// What the kernel does not report about a range: whether it is read-only, and has `MADV_WIPEONFORK`.
+    Describe { start: u64, end: u64, is_read_only: bool, is_wiped: bool },
     /// How many bytes of the process are evicted?
     CountEvicted,
     /// Fetch all pages, and stop paging the process.

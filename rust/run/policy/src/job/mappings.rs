@@ -29,6 +29,8 @@ impl Job {
             }
             self.update(child, block, |state, _| *state = inherited);
         }
+        self.space_mut(child).wiped = self.space(parent).wiped.clone();
+        self.space(parent).wiped.clone().into_iter().for_each(|range| self.discard(child, range));
         child
     }
 
@@ -67,6 +69,7 @@ impl Job {
             Event::Remove(range) => self.discard(id, range),
             Event::Unmap(range) => {
                 self.discard(id, range.clone());
+                self.space_mut(id).wiped.remove(range.clone());
                 self.space_mut(id).read_only.remove(range.clone());
                 self.space_mut(id).registered.remove(range);
             }

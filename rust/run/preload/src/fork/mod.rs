@@ -26,7 +26,7 @@ use crate::job::thread_count;
 use crate::next_function::{ForkHandler as Handler, REGISTER_ATFORK};
 use crate::runtime::heap_locks::{self, HeapLocks};
 use crate::runtime::threads::BlockedSignals;
-use crate::runtime::{kernel_maps, obstacles, own_heap, own_mappings, threads};
+use crate::runtime::{kernel_maps, obstacles, own_heap, threads};
 use crate::tracking;
 
 /// A fork in progress.
@@ -89,13 +89,13 @@ extern "C" fn prepare() {
     FORK.set(Some(ManuallyDrop::new(Fork { heap, signals, announcement, access })));
 }
 
-/// The kernel does not report which evicted pages a fork wipes.
+/// The pager must know what a fork wipes, and a raw `madvise` has not told it.
 fn find_wiped_mappings(process: &mut Process) {
     if process.phase == Phase::Evicted && STATE.may_have_raw_advice.swap(!call_pins::are_in_use(), Ordering::Relaxed) {
         for (range, is_wiped) in kernel_maps::with_wiping() {
             if process.mappings.within(range.clone()).any(|(_, flags)| flags.is_wiped != is_wiped) {
                 tracking::note_alteration(&range);
-                process.mappings.change(range, |flags| Flags { is_wiped, ..flags });
+                process.change(range, |flags| Flags { is_wiped, ..flags });
             }
         }
     }
@@ -147,12 +147,6 @@ fn take_over(process: &mut Process, announcement: Option<io::Result<Welcome>>) {
         job().claim();
         thread_count::count_only_this_thread();
     }
-    // The kernel has wiped the resident pages, and this tells the pager to drop the evicted ones.
-    process
-        .mappings
-        .all()
-        .filter(|(_, flags)| flags.is_wiped)
-        .for_each(|(it, _)| drop(own_mappings::span(&it).discard()));
     process.advise_forks(0..u64::MAX, libc::MADV_DONTFORK);
 }
 

@@ -190,7 +190,7 @@ unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
         }
         _ if is_for_forks => {
             tracking::note_alteration(&pages_at(at, len));
-            process.mappings.change(pages_at(at, len), |flags| match advice {
+            process.change(pages_at(at, len), |flags| match advice {
                 MADV_DOFORK | MADV_DONTFORK => Flags { is_not_inherited: advice == MADV_DONTFORK, ..flags },
                 _ => Flags { is_wiped: advice == MADV_WIPEONFORK, ..flags },
             });

@@ -27,6 +27,11 @@ impl Flags {
         is_read_only: false,
         is_altered: false,
     };
+
+    /// Those that the pager must know: `is_read_only` and `is_wiped`.
+    pub fn for_pager(self) -> (bool, bool) {
+        (self.is_read_only, self.is_wiped)
+    }
 }
 
 /// By address.
@@ -81,10 +86,6 @@ impl Mappings {
             self.flags.remove(part.clone());
         }
         parts
-    }
-
-    pub fn change(&mut self, range: Range<u64>, change: impl Fn(Flags) -> Flags) {
-        self.remove(range).into_iter().for_each(|(part, flags)| self.insert(part, change(flags)));
     }
 }
 

@@ -12,7 +12,7 @@ use weft_sys::call_pins;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::PAGE_BYTES;
 
-use super::mappings::Mappings;
+use super::mappings::{Flags, Mappings};
 use crate::runtime::barrier::{Barrier, Guard};
 use crate::runtime::threads::{self, Stack, Thread};
 use crate::runtime::{obstacles, own_mappings};
@@ -217,17 +217,23 @@ impl Process {
                 job().call(Request::Adopt { start, end, is_empty: !flags.may_have_content, is_last });
             }
             self.phase = Phase::Registered;
-            self.mappings
-                .all()
-                .filter(|(_, flags)| flags.is_read_only)
-                .for_each(|(it, _)| self.tell_protection(&it, true));
+            self.mappings.all().for_each(|(range, flags)| self.describe(&range, Flags::default(), flags));
         }
     }
 
-    /// Tells the pager that a range has become read-only, or is about to become writable.
-    pub fn tell_protection(&self, range: &Range<u64>, is_read_only: bool) {
-        if self.is_paged() {
-            job().call(Request::Protect { start: range.start, end: range.end, is_read_only });
+    /// Tells the pager of a range's new flags, if they concern it.
+    pub fn describe(&self, range: &Range<u64>, old: Flags, new: Flags) {
+        if self.is_paged() && old.for_pager() != new.for_pager() {
+            let (is_read_only, is_wiped) = new.for_pager();
+            job().call(Request::Describe { start: range.start, end: range.end, is_read_only, is_wiped });
+        }
+    }
+
+    /// Changes the flags of the mappings in a range.
+    pub fn change(&mut self, range: Range<u64>, change: impl Fn(Flags) -> Flags) {
+        for (part, flags) in self.mappings.remove(range) {
+            self.describe(&part, flags, change(flags));
+            self.mappings.insert(part, change(flags));
         }
     }
 

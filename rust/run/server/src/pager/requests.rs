@@ -44,12 +44,8 @@ impl Pager {
                 self.adopt(id, start / PAGE_BYTES..end / PAGE_BYTES, is_empty, is_last);
                 0
             }
-            Request::Protect { start, end, is_read_only } => {
-                match Some(start / PAGE_BYTES..end / PAGE_BYTES).filter(|pages| !pages.is_empty()) {
-                    Some(pages) if is_read_only => self.job.space_mut(id).read_only.insert(pages),
-                    Some(pages) => self.make_writable(id, pages),
-                    None => {}
-                }
+            Request::Describe { start, end, is_read_only, is_wiped } => {
+                self.describe(id, start / PAGE_BYTES..end / PAGE_BYTES, is_read_only, is_wiped);
                 0
             }
             Request::CountEvicted => self.job.space(id).counts().evicted * PAGE_BYTES,
@@ -61,6 +57,23 @@ impl Pager {
             }
         };
         self.process(id).respond(response);
+    }
+
+    fn describe(&mut self, id: SpaceId, pages: Range<u64>, is_read_only: bool, is_wiped: bool) {
+        if pages.is_empty() {
+            return;
+        }
+        let space = self.job.space_mut(id);
+        if is_wiped {
+            space.wiped.insert(pages.clone())
+        } else {
+            space.wiped.remove(pages.clone())
+        }
+        if is_read_only {
+            space.read_only.insert(pages);
+        } else if space.read_only.overlaps(&pages) {
+            self.make_writable(id, pages);
+        }
     }
 
     pub(super) fn start_paging_if_due(&mut self, measured_pages: u64) {
