@@ -22,6 +22,8 @@ _TESTS = (
     "test_preload.py::test_program_finds_its_content_again[fork]",
     "test_preload.py::test_program_finds_its_content_again[run_others]",
     "test_random_io.py::test_random_io_gives_native_results",
+    "test_random_lives.py::test_processes_live_as_they_do_natively",
+    "test_native_habits.py::test_script_gives_its_native_output[heap-after-6.1]",
     "test_random_forks.py::test_processes_read_what_they_read_natively",
 )
 

@@ -1,6 +1,6 @@
 """Runs suites of other projects twice, without and under `weft run`, and compares what became of each test.
 
-    python -m tests.suites [cpython perl php sqlite redis glibc]
+    python -m tests.suites [cpython perl php sqlite redis glibc bash glibc-processes]
 
 Under `weft run`, each program begins with more memory than may be on this machine, so that its own leaves. The status
 is 1 if a test ended otherwise there, and was not refused with a message.
@@ -12,7 +12,7 @@ import sys
 import time
 from pathlib import Path
 
-from tests.suites import system_calls
+from tests.suites import processes, system_calls
 from tests.suites.debian_source import run
 from tests.suites.programs import SUITES, Outcomes, Suite
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
@@ -56,8 +56,8 @@ def main(names: list[str]) -> int:
             start_node(crew, name, url, LENT_BYTES)
         under = [sys.executable, "-m", "weft.cli", "run", "--library", "--local", "16MiB", "--remote", "900MiB", "--"]
         served_environment = plain | {"WEFT_SECRET": SECRET, COORDINATOR: url}
-        for name in names or SUITES:
-            suite = (SUITES | system_calls.SUITES)[name](BUILD)
+        for name in names or SUITES | processes.SUITES:
+            suite = (SUITES | processes.SUITES | system_calls.SUITES)[name](BUILD)
             ordinary, ordinary_s = attempt(suite, [], plain)
             preloaded = {"LD_PRELOAD": str(ballast)} if suite.needs_ballast else {}
             served, served_s = attempt(suite, under, served_environment | preloaded)

@@ -163,7 +163,7 @@ def glibc(sources: Path) -> Suite:
     built = source / "weft"
     if not (built / "tests").exists():
         built.mkdir(exist_ok=True)
-        (built / "build.sh").write_text(_BUILD_GLIBC_TESTS)
+        (built / "build.sh").write_text(BUILD_GLIBC_SUPPORT + _BUILD_GLIBC_TESTS)
         run(["bash", "build.sh"], built)
     script = 'for test in $(cat tests); do timeout 100 ./$test >$test.said 2>&1; echo "$test: status $?"; done'
     return Suite(
@@ -178,7 +178,7 @@ def glibc(sources: Path) -> Suite:
     )
 
 
-_BUILD_GLIBC_TESTS = r"""
+BUILD_GLIBC_SUPPORT = r"""
 mkdir -p include && ln -sfn ../../support include/support && ln -sfn ../../malloc include/malloc
 cp ../include/array_length.h ../include/intprops.h include/
 for name in PUSH POP; do echo "#define DIAG_${name}_NEEDS_COMMENT"; done >include/libc-diag.h
@@ -191,14 +191,15 @@ for file in ../support/*.c; do
     gcc $flags $paths -c $file 2>/dev/null
 done
 ar rcs libsupport.a *.o
+"""
+_BUILD_GLIBC_TESTS = r"""
 for file in ../malloc/tst-*.c; do
     name=$(basename $file .c)
     gcc $flags -o $name $file libsupport.a -lpthread -ldl 2>/dev/null && echo $name
 done >built
 # Left out: heaps that the test brings itself (interpose); what only the C library's heap reports or notices (mallinfo2,
-# tcache-leak, backtrace, tcfree1, tcfree2); settings of that heap (usable); forks in a signal handler that has
-# interrupted `malloc`, which no other heap allows either (mallocfork2, mallocfork3).
-grep -vE 'interpose|mallinfo2|tcache-leak|backtrace|tcfree[12]|usable|mallocfork[23]' built >tests; test -s tests
+# tcache-leak, backtrace, tcfree1, tcfree2); settings of that heap (usable).
+grep -vE 'interpose|mallinfo2|tcache-leak|backtrace|tcfree[12]|usable' built >tests; test -s tests
 """
 
 SUITES = {"cpython": cpython, "perl": perl, "php": php, "sqlite": sqlite, "redis": redis, "glibc": glibc}

@@ -15,6 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/mount.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -229,8 +230,14 @@ static void raw_clone(void) {
 /* As a sandbox does. Only a single thread may create a user namespace, so a child does it. */
 static void other_network(void) {
     if (fork()) return await_children();
-    if (unshare(CLONE_NEWUSER | CLONE_NEWNET)) _exit(dprintf(1, "no namespace\n") < 0);
+    if (unshare(CLONE_NEWUSER | CLONE_NEWNET | CLONE_NEWNS)) _exit(dprintf(1, "no namespace\n") < 0);
+    /* The pager's socket in the file system is within reach, until the sandbox hides it. */
     pid_t child = fork();
+    if (child == 0) _exit(zero_pages(data, BYTES) != 0);
+    CHECK(child > 0);
+    await_children();
+    if (mount("none", "/var/tmp", "tmpfs", 0, NULL)) _exit(dprintf(1, "no namespace\n") < 0);
+    child = fork();
     if (child < 0) CHECK(errno == EPERM && dprintf(1, "refused\n"));
     await_children();
     _exit(zero_pages(data, BYTES) != 0);

@@ -130,6 +130,18 @@ static void raw_wipe_on_fork(void) {
     }
 }
 
+static void wipe_on_raw_fork(void) {
+    volatile long *seed = map(4096);
+    madvise((void *)seed, 4096, MADV_WIPEONFORK);
+    *seed = 42;
+    plain();
+    if (syscall(SYS_clone, SIGCHLD, 0, 0, 0, 0) == 0) _exit(*seed);
+    int status;
+    wait(&status);
+    /* Without fork events, the child cannot be served, and gets SIGSEGV. */
+    SHOW(WIFEXITED(status) ? WEXITSTATUS(status) : 0);
+}
+
 static void altered_blocks(void) {
     for (int kind = 0; kind < 4; kind++) {
         char *block;
@@ -246,5 +258,6 @@ int main(int count, char **words) {
     CASE(plain); CASE(nothing); CASE(c11_thread); CASE(use_worker); CASE(chain_of_forks); CASE(waiting_threads);
     CASE(raw_wipe_on_fork); CASE(altered_blocks); CASE(hopeless_allocations); CASE(coroutine); CASE(move_of_two_mappings);
     CASE(read_only_zeros); CASE(fork_during_malloc); CASE(unregistering); CASE(asynchronous_io); CASE(dump); CASE(follow);
+    CASE(wipe_on_raw_fork);
     return 2;
 }

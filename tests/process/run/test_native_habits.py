@@ -73,7 +73,7 @@ def test_script_gives_its_native_output(pool, folder, name, hidden):
 
 
 def test_raw_advice_and_unregistering_lose_nothing_with_the_privilege(pool, folder):
-    script = "./habits raw_wipe_on_fork; ./habits unregistering"
+    script = "./habits raw_wipe_on_fork; ./habits wipe_on_raw_fork; ./habits unregistering"
     job = start(pool, *command_for(folder, script), before=("--remote", "400MiB"))
     assert job.wait(4 * WHOLE_S) == 0, job.lines
     assert [line for line in lines_of_program(job) if "stays local" not in line] == native_output(folder, script)
