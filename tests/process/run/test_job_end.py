@@ -84,6 +84,10 @@ def test_idle_processes_are_killed_and_named_in_one_message(start: Start, tmp_pa
     assert (tmp_path / "sorted").read_text() == "a\nb\n", "it finishes once the idle writers of its pipe are gone"
 
 
+def test_polling_loop_is_idle(start: Start) -> None:
+    assert ", idle after" in finish(start("while sleep 0.2; do date >/dev/null; done &", shortened="IDLE_S = 0.5"))[1]
+
+
 def test_process_that_never_finishes_is_killed_at_the_deadline(start: Start) -> None:
     status, messages = finish(start(f"{SPIN} &", shortened="WORK_S = 1"))
     assert status == 0

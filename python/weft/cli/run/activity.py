@@ -35,15 +35,19 @@ class Patience:
     def __init__(self, idle_s: float) -> None:
         self._left_s = self._idle_s = idle_s
         self._sampled_s = time.monotonic()
-        self._work_s: float | None = None
+        self._cpu_s: float | None = None
+        self._moved_bytes: dict[str, int] = {}
 
     def has_run_out(self, processes: Sequence[int]) -> bool:
         """Sample the processes. Call this repeatedly."""
-        now_s, work_s = time.monotonic(), _measure_work_s(processes)
-        if self._work_s is not None:
+        now_s, cpu_s, moved_bytes = time.monotonic(), _measure_cpu_s(processes), _measure_moved_bytes(processes)
+        if self._cpu_s is not None:
             idle_s = 0.0 if _is_any_busy(processes) else min(now_s - self._sampled_s, _STEP_S_MAX)
-            self._left_s = min(self._left_s - idle_s + max(0.0, work_s - self._work_s), self._idle_s)
-        self._sampled_s, self._work_s = now_s, work_s
+            # Only threads that two samples show count, because the start of any program reads several KiB.
+            new_bytes = sum(max(0, size - self._moved_bytes.get(one, size)) for one, size in moved_bytes.items())
+            earned_s = max(0.0, cpu_s - self._cpu_s) * _CPU_WEIGHT + new_bytes / _WORKING_BYTES_PER_S
+            self._left_s = min(self._left_s - idle_s + earned_s, self._idle_s)
+        self._sampled_s, self._cpu_s, self._moved_bytes = now_s, cpu_s, moved_bytes
         return self._left_s <= 0
 
 
@@ -62,15 +66,20 @@ def awaits_pipe_input(process: int) -> bool:
     return any(thread.wait_channel.endswith("pipe_read") for thread in _threads(process))
 
 
-def _measure_work_s(processes: Sequence[int]) -> float:
-    """The patience that they have earned since they started, with their children that have exited."""
+def _measure_cpu_s(processes: Sequence[int]) -> float:
+    """Their CPU time, with that of the job's processes that have exited."""
     reaped = resource.getrusage(resource.RUSAGE_CHILDREN)
-    cpu_s, moved_bytes = reaped.ru_utime + reaped.ru_stime, 0
-    for process in processes:
-        cpu_s += sum(map(int, read_process_file(process, "stat").rpartition(")")[2].split()[_TIMES])) / _TICKS_PER_S
-        # It begins with `rchar: N` and `wchar: N`.
-        moved_bytes += sum(map(int, read_process_file(process, "io").split()[1:4:2]))
-    return cpu_s * _CPU_WEIGHT + moved_bytes / _WORKING_BYTES_PER_S
+    times = (read_process_file(process, "stat").rpartition(")")[2].split()[_TIMES] for process in processes)
+    return reaped.ru_utime + reaped.ru_stime + sum(int(ticks) for one in times for ticks in one) / _TICKS_PER_S
+
+
+def _measure_moved_bytes(processes: Sequence[int]) -> dict[str, int]:
+    """What each thread has read and written. Its file begins with `rchar: N` and `wchar: N`."""
+    return {
+        thread.folder: sum(map(int, read_process_file(process, f"{thread.folder}/io").split()[1:4:2]))
+        for process in processes
+        for thread in _threads(process)
+    }
 
 
 def _is_any_busy(processes: Sequence[int]) -> bool:
