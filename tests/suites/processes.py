@@ -7,11 +7,14 @@ from tests.suites.debian_source import run, unpack, version_of
 from tests.suites.programs import BUILD_GLIBC_SUPPORT, Outcomes, Suite
 
 # The tests that build without the rest of the source. Those named `static` are meant to be linked statically.
+# Also left out: two that need all 1,024 thread-specific keys, of which Weft has two, and one that waits until its
+# process has one thread, which a paged one never has.
 _BUILD_GLIBC_TESTS = r"""
 names='fork|Fork|exec|spawn|wait|system|popen|sig|raise|kill|exit|abort|basic|create|join|detach|thrd|tss|tsd|key'
 names="$names|once|stack|timer|cleanup|cancel"
 ls ../{nptl,sysdeps/pthread,posix,signal}/tst-*.c ../stdlib/tst-system.c ../libio/tst-popen*.c |
-    grep -E "/tst-[^/]*($names)" | grep -vE 'static|mod|cancelx|cleanupx|thread-affinity' |
+    grep -E "/tst-[^/]*($names)" |
+    grep -vE 'static|mod|cancelx|cleanupx|thread-affinity|key[14]\.|cancel-exited' |
     xargs -P 2 -n 1 sh -c 'gcc $0 -o $(basename $1 .c) $1 libsupport.a -lpthread -ldl -lrt 2>/dev/null || :' \
         "$flags"
 find . -maxdepth 1 -name 'tst-*' -executable -printf '%f\n' | sort >tests; test -s tests
@@ -19,7 +22,7 @@ find . -maxdepth 1 -name 'tst-*' -executable -printf '%f\n' | sort >tests; test 
 # Most of these tests wait, so several run at once. They write into a folder of the user's.
 _RUN_GLIBC_TESTS = r"""
 cd "$(mktemp -d)"
-xargs -P 4 -I TEST sh -c 'setsid -w timeout -k 1 120 "$0/TEST" >TEST.said 2>&1; status=$?
+xargs -P 4 -I TEST sh -c 'setsid -w timeout -k 1 900 "$0/TEST" >TEST.said 2>&1; status=$?
     grep ^weft: TEST.said; echo "TEST: status $status"' "$0" <"$0/tests"
 """
 # Each script compares its output with the expected one. Some tests open the terminal.

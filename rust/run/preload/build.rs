@@ -11,6 +11,8 @@ fn main() {
     }
     // jemalloc's fork handlers are called by this library's; see `heap_locks.rs`.
     println!("cargo::rustc-cdylib-link-arg=-Wl,--wrap=pthread_atfork");
+    // Key 0 is left to the program; see `c_library.rs`.
+    println!("cargo::rustc-cdylib-link-arg=-Wl,--wrap=pthread_key_create");
     // This takes the loader's lock, which a thread that waits for a page may hold. It is a weak symbol, and without it Rust keeps
     // the destructors of thread-local data itself.
     println!("cargo::rustc-cdylib-link-arg=-Wl,--wrap=__cxa_thread_atexit_impl");

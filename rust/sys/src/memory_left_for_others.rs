@@ -64,13 +64,22 @@ pub fn memory(root: &Path) -> Option<Memory> {
     for (folder, names) in groups(root) {
         let number = |name: &str| std::fs::read_to_string(folder.join(name)).ok()?.trim().parse::<u64>().ok();
         // "max" or a missing file means that there is no limit here, and so does one above the machine's memory.
-        let Some(limit) = names.limits.iter().copied().filter_map(number).min() else { continue };
+        let Some(limit) = names.limits.iter().copied().filter_map(number).chain(hidden_limit(&folder, names)).min()
+        else {
+            continue;
+        };
         if limit < machine {
             found.total = found.total.min(limit);
             found.available = found.available.min(limit.saturating_sub(used(&folder, names)));
         }
     }
     Some(found)
+}
+
+/// The limit of the ancestors that a container does not show above this cgroup. Only version 1 tells it.
+fn hidden_limit(folder: &Path, names: Names) -> Option<u64> {
+    let top = Some(folder).filter(|folder| !folder.with_file_name(names.usage).exists())?;
+    number_in(&std::fs::read_to_string(top.join("memory.stat")).ok()?, "hierarchical_memory_limit")
 }
 
 /// What ZFS's cache, the ARC, gives back when programs need memory. The kernel counts all of it as used.
@@ -180,6 +189,24 @@ mod tests {
         let swap_bytes = free_swap_bytes(&root, found);
         std::fs::remove_dir_all(root).expect("it is ours");
         assert_eq!((found.available, swap_bytes), (4000 << 10, 200 << 10));
+    }
+
+    #[test]
+    fn limit_of_a_hidden_ancestor_applies() {
+        let root = std::env::temp_dir().join(format!("weft-hidden-limit-{}", std::process::id()));
+        for (name, content) in [
+            ("proc/meminfo", "MemTotal: 8000 kB\nMemAvailable: 7000 kB\n"),
+            ("proc/self/cgroup", "4:memory:/\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("sys/fs/cgroup/memory/memory.usage_in_bytes", "4096\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "hierarchical_memory_limit 40960\n"),
+        ] {
+            std::fs::create_dir_all(root.join(name).with_file_name("")).expect("a folder");
+            std::fs::write(root.join(name), content).expect("a file");
+        }
+        let found = memory(&root);
+        std::fs::remove_dir_all(root).expect("it is ours");
+        assert_eq!(found, Some(Memory { total: 40960, available: 36864 }));
     }
 
     #[test]

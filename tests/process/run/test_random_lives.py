@@ -58,7 +58,7 @@ GATED = [("fits", WITHOUT_PRIVILEGES), ("pages", WITHOUT_PRIVILEGES), ("pages", 
 
 
 def test_processes_live_as_they_do_natively(pool, program, tmp_path):
-    compare(pool, program, tmp_path, range(12), [*GATED[:2], ("pages", INHERITED)])
+    compare(pool, program, tmp_path, range(20), [*GATED[:2], ("pages", INHERITED)])
 
 
 @pytest.mark.long

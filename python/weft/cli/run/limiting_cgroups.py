@@ -32,10 +32,13 @@ class LimitingCgroup(NamedTuple):
 
     def measure(self) -> MachineMemory:
         """Its limit, and how much of that is free or reclaimable."""
-        limits = (_read(self.folder / name) for name in self.names.limits)
-        total_bytes = min([_machine_bytes(), *(int(limit) for limit in limits if limit.isdigit())])
         words = _read(self.folder / "memory.stat").split()
         statistics = dict(zip(words[::2], words[1::2], strict=False))
+        limits = [_read(self.folder / name) for name in self.names.limits]
+        # Only version 1 tells the limits of ancestors that a container does not show.
+        if not (self.folder.parent / self.names.usage).exists():
+            limits.append(statistics.get("hierarchical_memory_limit", ""))
+        total_bytes = min([_machine_bytes(), *(int(limit) for limit in limits if limit.isdigit())])
         used_bytes = int(_read(self.folder / self.names.usage) or 0)
         used_bytes -= sum(int(statistics.get(name, 0)) for name in self.names.reclaimable)
         return MachineMemory(total_bytes=total_bytes, available_bytes=max(0, total_bytes - max(0, used_bytes)))

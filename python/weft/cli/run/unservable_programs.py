@@ -24,6 +24,8 @@ _NOTES: Final = 4
 _GO_BUILD: Final = b"\x04\0\0\0Go\0\0"
 _SCRIPT_DEPTH_MAX: Final = 4
 _CAPABILITIES: Final = "security.capability"
+_UNREADABLE: Final = (OSError, ValueError, OverflowError, MemoryError, IndexError)
+"""The offsets and sizes of a corrupt program can cause any of these."""
 _SANITIZER: Final = re.compile(rb"\0(lib[at]san)\.so\.\d+\0")
 _NAMES_BYTES_MAX: Final = 256 << 10
 """The names of the libraries that a program needs are near the start of its file."""
@@ -71,7 +73,7 @@ def is_go_program(program: Path) -> bool:
             return head.startswith(_ELF + bytes([_BITS_64])) and _GO_BUILD in _read_segments(file, head).get(
                 _NOTES, b""
             )
-    except OSError:
+    except _UNREADABLE:
         return False
 
 
@@ -95,7 +97,7 @@ def _find_obstacle_in(program: Path, depth: int) -> str | None:
             segments = _read_segments(file, head)
             file.seek(0)
             sanitizer = _SANITIZER.search(file.read(_NAMES_BYTES_MAX))
-    except OSError:
+    except _UNREADABLE:
         # It can be run, but not read; the loader knows better.
         return None
     if _INTERPRETER not in segments:

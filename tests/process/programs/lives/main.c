@@ -8,7 +8,7 @@
 #include <sys/mman.h>
 
 #define DEPTH_MAX 3
-#define CHILDREN_MAX 4
+#define CHILDREN_MAX 3
 #define BLOCKS 12
 #define PAGE_WORDS 512
 

@@ -13,7 +13,7 @@ use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::null_mut;
 use std::sync::OnceLock;
 
-use libc::size_t;
+use libc::{pthread_key_t, size_t};
 use weft_sys::loaded_objects::{self, base_of};
 
 use crate::runtime::other_allocator::{self, Calloc, Malloc};
@@ -82,6 +82,25 @@ unsafe extern "C" fn __wrap___xpg_strerror_r(number: c_int, into: *mut c_char, l
 unsafe extern "C" fn __wrap_readlink(path: *const c_char, into: *mut c_char, len: size_t) -> libc::ssize_t {
     // SAFETY: the caller's promise.
     unsafe { libc::syscall(libc::SYS_readlinkat, libc::AT_FDCWD, path, into, len) as libc::ssize_t }
+}
+
+/// This library's own `pthread_key_create` (`build.rs`). It skips key 0, which programs use by mistake before they create theirs.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_pthread_key_create(key: *mut pthread_key_t, destructor: *const c_void) -> c_int {
+    unsafe extern "C" {
+        fn __real_pthread_key_create(key: *mut pthread_key_t, destructor: *const c_void) -> c_int;
+    }
+    // SAFETY: the caller's promise. Nobody has used the first key.
+    unsafe {
+        match __real_pthread_key_create(key, destructor) {
+            0 if key.read() == 0 => {
+                let failed = __real_pthread_key_create(key, destructor);
+                libc::pthread_key_delete(0);
+                failed
+            }
+            failed => failed,
+        }
+    }
 }
 
 /// Binds this library's calls of the C library to that, where the program or another library has a function of the same name.
