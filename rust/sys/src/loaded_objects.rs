@@ -44,6 +44,8 @@ pub struct Object {
     pub thread_local_bytes: usize,
     /// Its largest range of static data that begins as zeros.
     pub bss: Range<usize>,
+    /// The path of its file; empty for the executable.
+    path: *const c_char,
     /// The part that the loader makes read-only.
     sealed: Range<usize>,
     /// Its program headers.
@@ -84,6 +86,7 @@ pub fn for_each(mut visit: impl FnMut(&Object)) {
                 .map(|one| range(one).start + one.p_filesz as usize..range(one).end)
                 .max_by_key(Range::len)
                 .unwrap_or(0..0),
+            path: info.dlpi_name,
             sealed: of_kind(libc::PT_GNU_RELRO).map_or(0..0, range),
             headers,
             entries: of_kind(libc::PT_DYNAMIC).map_or(0, |header| range(header).start) as *const Dynamic,
@@ -161,6 +164,13 @@ impl Object {
         // SAFETY: the dynamic section names a table of this size, if the loader has relocated its address.
         let table = || unsafe { std::slice::from_raw_parts(names as *const u8, self.value(DT_STRSZ)) };
         names > self.base && table().windows(wanted.len()).any(|one| one == wanted)
+    }
+
+    /// Whether the name of its file begins so.
+    pub fn is_named(&self, prefix: &[u8]) -> bool {
+        // SAFETY: the loader keeps the string as long as the object.
+        let path = if self.path.is_null() { c"" } else { unsafe { CStr::from_ptr(self.path) } };
+        path.to_bytes().rsplit(|byte| *byte == b'/').next().is_some_and(|name| name.starts_with(prefix))
     }
 
     /// Whether it is the dynamic loader. None is if the loader was run as the program.

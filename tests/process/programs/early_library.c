@@ -1,4 +1,6 @@
 /* A library whose constructor runs before that of Weft's, for native_habits.c. EARLY selects what it does. */
+#define _GNU_SOURCE
+#include <dlfcn.h>
 #include <pthread.h>
 #include <semaphore.h>
 #include <stdlib.h>
@@ -18,3 +20,9 @@ __attribute__((constructor)) static void begin(void) {
 }
 
 void use_worker(void) { sem_post(&is_wanted), pthread_join(worker, NULL); }
+
+char *getenv(const char *name) {
+    return strcmp(name, "WRAPPED") == 0 ? "yes" : ((typeof(getenv) *)dlsym(RTLD_NEXT, "getenv"))(name);
+}
+
+int execvp(const char *name, char *const *words) { return 7; }

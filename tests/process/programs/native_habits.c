@@ -4,15 +4,20 @@
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
 #include <linux/userfaultfd.h>
 #include <pthread.h>
 #include <signal.h>
+#include <spawn.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/auxv.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -235,6 +240,54 @@ static void asynchronous_io(void) {
     SHOW(syscall(SYS_io_setup, 1, &context));
 }
 
+static void execute_echo(int number) { execve("/bin/echo", (char *[]){"echo", "executed", NULL}, (char *[]){NULL}); }
+
+static void exec_on_a_small_stack(void) {
+    long bytes = getauxval(AT_MINSIGSTKSZ) + 6144;
+    char *stack = (char *)map(MIB) + MIB / 2;
+    mprotect(stack - MIB / 2, MIB / 2, PROT_NONE);
+    sigaltstack(&(stack_t){.ss_sp = stack, .ss_size = bytes}, NULL);
+    sigaction(SIGUSR1, &(struct sigaction){.sa_handler = execute_echo, .sa_flags = SA_ONSTACK}, NULL);
+    raise(SIGUSR1);
+}
+
+/* It is killed at a call that only Weft's library would make. */
+static void exec_under_a_filter(void) {
+    struct sock_filter steps[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 0), BPF_JUMP(BPF_JMP | BPF_JEQ, SYS_fcntl, 0, 1),
+        BPF_STMT(BPF_RET, SECCOMP_RET_KILL), BPF_STMT(BPF_RET, SECCOMP_RET_ALLOW),
+    };
+    prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
+    SHOW(prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &(struct sock_fprog){4, steps}));
+    execute_echo(0);
+}
+
+static void is_locked(void) {
+    struct flock lock = {.l_type = F_WRLCK};
+    fcntl(open("habits", O_RDONLY), F_GETLK, &lock);
+    SHOW(lock.l_type != F_UNLCK);
+}
+
+static void spawn_while_locked(void) {
+    fcntl(open("habits", O_RDONLY), F_SETLK, &(struct flock){.l_type = F_RDLCK});
+    posix_spawn(&(pid_t){0}, "habits", NULL, NULL, (char *[]){"habits", "is_locked", NULL}, environ);
+    wait(NULL);
+}
+
+static void long_commands(void) {
+    static char command[100000] = ": ";
+    for (int at = 2; at < 90000; at += 2) command[at] = command[at + 1] = '\'';
+    SHOW(system(command));
+    command[20000] = 0;
+    SHOW(system(command));
+}
+
+/* early_library.c wraps both. */
+static void other_wrappers(void) {
+    SHOW(getenv("WRAPPED") != NULL);
+    SHOW(execvp("wrapped", (char *[]){"wrapped", NULL}));
+}
+
 /* Writes records of `x` to standard output. */
 static void dump(void) {
     char *text = memset(malloc(24 * MIB), 'x', 24 * MIB);
@@ -258,6 +311,7 @@ int main(int count, char **words) {
     CASE(plain); CASE(nothing); CASE(c11_thread); CASE(use_worker); CASE(chain_of_forks); CASE(waiting_threads);
     CASE(raw_wipe_on_fork); CASE(altered_blocks); CASE(hopeless_allocations); CASE(coroutine); CASE(move_of_two_mappings);
     CASE(read_only_zeros); CASE(fork_during_malloc); CASE(unregistering); CASE(asynchronous_io); CASE(dump); CASE(follow);
-    CASE(wipe_on_raw_fork);
+    CASE(wipe_on_raw_fork); CASE(exec_on_a_small_stack); CASE(exec_under_a_filter); CASE(is_locked);
+    CASE(spawn_while_locked); CASE(long_commands); CASE(other_wrappers);
     return 2;
 }

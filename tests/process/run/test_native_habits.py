@@ -28,6 +28,10 @@ SCRIPTS = {
         {PYTHON} -c 'import os; os.environ.clear(); os.system("./paged")'
         env -i A=1 LD_PRELOAD=libm.so.6 B=2 env; env -i env
     """,
+    "exec": """
+        for name in exec_on_a_small_stack exec_under_a_filter spawn_while_locked other_wrappers; do ./habits $name; done
+        env -i ./habits long_commands; env -i /bin/sh -c 'ulimit -v 20000; /bin/echo small'
+    """,
     "shared output": """
         { ./habits dump & until [ -s cut ]; do :; done; kill $! || :; wait; echo next; } >cut 2>/dev/null
         tr -cd '\\0' <cut | wc -c
@@ -45,7 +49,9 @@ SMALL = "#include <stdlib.h>\nint main(void) { free(malloc(1)); return 7; }"
 def folder(tmp_path_factory):
     made = tmp_path_factory.mktemp("habits")
     cc = ["cc", "-O1", "-g", "-Wall", "-Werror", "-pthread"]
-    subprocess.run([*cc, "-shared", "-fPIC", PROGRAMS / "early_library.c", "-o", made / "libearly.so"], check=True)
+    subprocess.run(
+        [*cc, "-shared", "-fPIC", PROGRAMS / "early_library.c", "-ldl", "-o", made / "libearly.so"], check=True
+    )
     linked = [made / "libearly.so", "-rdynamic", "-Wl,-z,now"]
     subprocess.run([*cc, PROGRAMS / "native_habits.c", *linked, "-o", made / "habits"], check=True)
     (made / "paged").write_text(PAGED)

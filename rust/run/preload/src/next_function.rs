@@ -14,6 +14,8 @@ pub type Body = extern "C-unwind" fn(*mut c_void) -> *mut c_void;
 pub type ForkHandler = Option<unsafe extern "C" fn()>;
 /// The arguments or the environment of a program.
 pub type Texts = *const *const c_char;
+/// It is only jumped to.
+type Variadic = extern "C" fn() -> c_int;
 type Execute = unsafe extern "C" fn(*const c_char, Texts, Texts) -> c_int;
 type Spawn = unsafe extern "C" fn(*mut pid_t, *const c_char, *const c_void, *const c_void, Texts, Texts) -> c_int;
 /// `pread` and `pwrite`. Both are cancellation points, so they may unwind.
@@ -37,17 +39,25 @@ functions! {
     BRK c"brk": unsafe extern "C" fn(*mut c_void) -> c_int;
     DAEMON c"daemon": extern "C" fn(c_int, c_int) -> c_int;
     DLOPEN c"dlopen": unsafe extern "C" fn(*const c_char, c_int) -> *mut c_void;
+    EXECL c"execl": Variadic;
+    EXECLE c"execle": Variadic;
+    EXECLP c"execlp": Variadic;
+    EXECV c"execv": unsafe extern "C" fn(*const c_char, Texts) -> c_int;
     EXECVE c"execve": Execute;
+    EXECVEAT c"execveat": unsafe extern "C" fn(c_int, *const c_char, Texts, Texts, c_int) -> c_int;
+    EXECVP c"execvp": unsafe extern "C" fn(*const c_char, Texts) -> c_int;
     EXECVPE c"execvpe": Execute;
     FEXECVE c"fexecve": unsafe extern "C" fn(c_int, Texts, Texts) -> c_int;
     FORK c"fork": extern "C" fn() -> pid_t;
     FORKPTY c"forkpty": unsafe extern "C" fn(*mut c_int, *mut c_char, *const termios, *const winsize) -> pid_t;
+    GETENV c"getenv": unsafe extern "C" fn(*const c_char) -> *mut c_char;
     IOCTL c"ioctl": unsafe extern "C" fn(c_int, c_ulong, *mut c_void) -> c_int;
     MALLOC_USABLE_SIZE c"malloc_usable_size": unsafe extern "C" fn(*mut c_void) -> size_t;
     NEWLOCALE c"newlocale": unsafe extern "C" fn(c_int, *const c_char, locale_t) -> locale_t;
     POPEN c"popen": unsafe extern "C-unwind" fn(*const c_char, *const c_char) -> *mut libc::FILE;
     POSIX_SPAWN c"posix_spawn": Spawn;
     POSIX_SPAWNP c"posix_spawnp": Spawn;
+    PRCTL c"prctl": unsafe extern "C" fn(c_int, c_ulong, c_ulong, c_ulong, c_ulong) -> c_int;
     PREAD c"pread64": AtOffset;
     PTHREAD_CREATE c"pthread_create": unsafe extern "C" fn(*mut pthread_t, *const pthread_attr_t, Body, *mut c_void) -> c_int;
     PWRITE c"pwrite64": AtOffset;
@@ -62,6 +72,11 @@ functions! {
 impl<F: Copy> NextFunction<F> {
     const fn new() -> Self {
         Self { address: AtomicPtr::new(std::ptr::null_mut()), signature: PhantomData }
+    }
+
+    /// `None` before the start, and if the C library lacks it.
+    pub fn if_found(&self) -> Option<F> {
+        (!self.address.load(Ordering::Relaxed).is_null()).then(|| self.get())
     }
 
     /// Looks it up if an earlier library's constructor calls it, or if it is in a library that was loaded later.

@@ -4,10 +4,11 @@ use std::ffi::{CStr, CString, c_char};
 use std::iter::once;
 use std::sync::OnceLock;
 
+use rustix::process::{Resource, getrlimit};
 use weft_sys::loaded_objects;
 
-use super::scratch;
 use super::target::{self, Reaction, Target};
+use super::{filters, scratch};
 use crate::runtime::variables::{self, CARRIED, Environment, PRELOAD, REPLACED};
 use crate::set_errno;
 
@@ -15,13 +16,25 @@ use crate::set_errno;
 const NAMES: &[u8] = b"WEFT_RUN_VARIABLES";
 const FILE_NAME: &[u8] = b"libweft_preload.so";
 
+/// With a lower `ulimit -v` or `-d`, this library and its heap may not fit. With the higher one, they take only a small part.
+const MAPPABLE_BYTES_MIN: u64 = 48 << 20;
+const AMPLE_BYTES: u64 = 1 << 30;
+
 static INHERITANCE: OnceLock<Inheritance> = OnceLock::new();
 
 /// What this process passes on.
 pub struct Inheritance {
-    pub library: &'static CStr,
-    /// The value of [`CARRIED`].
-    pub variables: CString,
+    library: &'static CStr,
+    /// The library of the unwinder, without which the loader fails.
+    dependency: &'static CStr,
+    local_bytes: u64,
+    /// The entries for [`PRELOAD`] and [`CARRIED`].
+    pub preload: CString,
+    pub carried: CString,
+}
+
+unsafe extern "C" {
+    fn _Unwind_Resume();
 }
 
 /// What must be done to an environment.
@@ -32,12 +45,34 @@ pub enum Change {
 }
 
 /// Called before the program's own code.
-pub fn begin() {
+pub fn begin(local_bytes: u64) {
     let names = variables::find(NAMES).unwrap_or_default().to_bytes().split(|byte| *byte == b' ').chain([NAMES]);
     let entries = names.filter_map(|name| Some([name, b"=", variables::find(name)?.to_bytes()].concat()));
-    let variables = CString::new(entries.collect::<Vec<_>>().join(&b'\n'));
-    if let (Some(library), Ok(variables)) = (loaded_objects::path_of(begin as *const _), variables) {
-        INHERITANCE.get_or_init(|| Inheritance { library, variables });
+    let (lines, entry) =
+        (entries.collect::<Vec<_>>().join(&b'\n'), |parts: [&[u8]; 2]| CString::new(parts.join(&b'=')));
+    if let [Some(library), Some(dependency)] =
+        [begin as *const _, _Unwind_Resume as *const _].map(loaded_objects::path_of)
+        && let [Ok(preload), Ok(carried)] = [[PRELOAD, library.to_bytes()], [CARRIED, &lines]].map(entry)
+    {
+        INHERITANCE.get_or_init(|| Inheritance { library, dependency, local_bytes, preload, carried });
+    }
+    filters::begin();
+}
+
+/// After `chroot`, in a container, or for another user, it may not be.
+fn is_readable(path: &CStr) -> bool {
+    rustix::fs::access(path, rustix::fs::Access::READ_OK).is_ok()
+}
+
+/// The most memory that the program may map.
+fn mappable_bytes() -> u64 {
+    [Resource::As, Resource::Data].into_iter().filter_map(|it| getrlimit(it).current).min().unwrap_or(u64::MAX)
+}
+
+impl Inheritance {
+    /// Whether a program that has not asked for the library is sure to load it, and can gain from it.
+    fn is_worth_adding(&self) -> bool {
+        mappable_bytes() > self.local_bytes.min(AMPLE_BYTES) && is_readable(self.dependency)
     }
 }
 
@@ -46,8 +81,9 @@ fn libraries_in(value: &CStr) -> impl Iterator<Item = &[u8]> + Clone {
     value.to_bytes().split(|byte| b" :".contains(byte)).filter(|library| !library.is_empty())
 }
 
+#[inline(never)]
 pub fn change_for(target: Target, given: Environment) -> Change {
-    let Some(inheritance) = INHERITANCE.get() else { return Change::None };
+    let Some(inheritance) = INHERITANCE.get().filter(|_| !filters::are_likely()) else { return Change::None };
     let error = std::io::Error::last_os_error().raw_os_error();
     let libraries = libraries_in(given.preload().map(|(_, value)| value).unwrap_or_default());
     let has_library = libraries.clone().any(|library| library.ends_with(FILE_NAME));
@@ -56,46 +92,43 @@ pub fn change_for(target: Target, given: Environment) -> Change {
         // Valgrind's tools are static, and load the program themselves.
         || given.get(b"VALGRIND_LAUNCHER").is_some()
         || libraries.clone().any(target::is_sanitizer)
-        // After `chroot`, in a container, or for another user.
-        || rustix::fs::access(inheritance.library, rustix::fs::Access::READ_OK).is_err();
+        || mappable_bytes() < MAPPABLE_BYTES_MIN
+        || !is_readable(inheritance.library);
     let reaction = if is_unwanted { Reaction::Rejects } else { target.reaction() };
     error.into_iter().for_each(set_errno);
     match reaction {
-        Reaction::Loads if !(has_library && has_job) => Change::Add(inheritance),
+        Reaction::Loads if !(has_library && has_job) && inheritance.is_worth_adding() => Change::Add(inheritance),
         Reaction::Rejects if has_library => Change::Remove,
         _ => Change::None,
     }
 }
 
-/// Calls `start` with the environment for `target`.
-pub fn with_adjusted<T>(target: Target, given: Environment, start: impl Fn(*const *const c_char) -> T) -> T {
+/// Calls `start` with the environment for `target`, unless that is the given one.
+pub fn if_adjusted<T>(target: Target, given: Environment, start: impl Fn(*const *const c_char) -> T) -> Option<T> {
     let own = given.preload().map(|(_, value)| value);
-    let entry = |name: &'static [u8]| [name, b"="].into_iter();
-    let adjusted = match change_for(target, given) {
+    match change_for(target, given) {
         Change::None => None,
-        Change::Add(Inheritance { library, variables }) => {
-            let others = own.into_iter().flat_map(|own| [b" ", own.to_bytes()]);
-            let replaced = entry(REPLACED).chain(entry(PRELOAD)).chain(own.map(CStr::to_bytes));
-            scratch::with_text(entry(PRELOAD).chain([library.to_bytes()]).chain(others), |preload| {
-                scratch::with_text(entry(CARRIED).chain([variables.to_bytes()]), |carried| {
-                    scratch::with_text(replaced, |replaced| {
-                        let added = [carried, if own.is_some() { replaced } else { preload }];
-                        with_entries(given, Some(preload), &added, &start)
-                    })?
+        Change::Add(Inheritance { preload, carried, .. }) => match own.map(CStr::to_bytes) {
+            None => with_entries(given, None, &[carried.as_ptr(), preload.as_ptr()], &start),
+            Some(own) => scratch::with_text([preload.to_bytes(), b" ", own].into_iter(), |preload| {
+                scratch::with_text([REPLACED, b"=", PRELOAD, b"=", own].into_iter(), |replaced| {
+                    with_entries(given, Some(preload), &[carried.as_ptr(), replaced], &start)
                 })?
-            })
-            .flatten()
-        }
+            })?,
+        },
         Change::Remove => {
             let others = libraries_in(own.unwrap_or_default()).filter(|library| !library.ends_with(FILE_NAME));
             let listed = others.clone().flat_map(|library| [b" ", library]).skip(1);
-            scratch::with_text(entry(PRELOAD).chain(listed), |preload| {
+            scratch::with_text([PRELOAD, b"="].into_iter().chain(listed), |preload| {
                 with_entries(given, others.last().map(|_| preload), &[], &start)
-            })
-            .flatten()
+            })?
         }
-    };
-    adjusted.unwrap_or_else(|| start(given.0))
+    }
+}
+
+/// Calls `start` with the environment for `target`.
+pub fn with_adjusted<T>(target: Target, given: Environment, start: impl Fn(*const *const c_char) -> T) -> T {
+    if_adjusted(target, given, &start).unwrap_or_else(|| start(given.0))
 }
 
 /// Calls `start` with a copy of `given`, in which `preload` replaces the entry for `LD_PRELOAD`.

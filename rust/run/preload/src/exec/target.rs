@@ -1,6 +1,7 @@
 //! Finds out from a program's file whether it can load this library.
 
 use std::ffi::{CStr, c_char, c_int};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use elf::abi::{DT_NEEDED, PT_INTERP};
 use elf::endian::NativeEndian;
@@ -21,6 +22,11 @@ const SCRIPTS_MAX: u32 = 4;
 const SCRIPT_HEAD_BYTES: usize = 256;
 /// Where the C library searches without `PATH`.
 const DEFAULT_PATH: &CStr = c"/bin:/usr/bin";
+
+const REACTIONS: [Reaction; 3] = [Reaction::Loads, Reaction::Ignores, Reaction::Rejects];
+
+/// The last file that had to stay open, so that it is not opened again: a hash of its inode, and in two bits its reaction plus 1.
+static LOCKED_FILE: AtomicU64 = AtomicU64::new(0);
 
 /// What a program does with this library in its `LD_PRELOAD`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,12 +92,35 @@ fn regular_status(folder: c_int, path: *const c_char, flags: c_int) -> Option<li
 }
 
 fn of_path(folder: c_int, path: *const c_char, scripts_left: u32) -> Option<Reaction> {
-    regular_status(folder, path, 0)?;
-    // SAFETY: the descriptor is this function's. Unlike `open` and `close`, these are no cancellation points.
+    let status = regular_status(folder, path, 0)?;
+    let identity = (status.st_ino ^ status.st_dev.rotate_left(32)) << 2;
+    if let index @ 1..4 = LOCKED_FILE.load(Ordering::Relaxed) ^ identity {
+        return Some(REACTIONS[index as usize - 1]);
+    }
+    // SAFETY: the descriptor is this function's. Unlike the C library's functions, these are no cancellation points.
     unsafe {
-        let file = libc::syscall(libc::SYS_openat, folder, path, libc::O_RDONLY | libc::O_CLOEXEC) as c_int;
-        let reaction = (file >= 0).then(|| of_file(file, scripts_left));
-        reaction.inspect(|_| _ = libc::syscall(libc::SYS_close, file)).flatten().or(Some(Reaction::Loads))
+        let file @ 0.. = libc::syscall(libc::SYS_openat, folder, path, libc::O_RDONLY | libc::O_CLOEXEC) as c_int
+        else {
+            return Some(Reaction::Loads);
+        };
+        let reaction = of_file(file, scripts_left).unwrap_or(Reaction::Loads);
+        if may_be_locked(file) {
+            libc::syscall(libc::SYS_fcntl, file, libc::F_SETFD, 0);
+            LOCKED_FILE.store(identity | (reaction as u64 + 1), Ordering::Relaxed);
+        } else {
+            libc::syscall(libc::SYS_close, file);
+        }
+        Some(reaction)
+    }
+}
+
+/// Whether this process may have a POSIX lock on a file. Closing any descriptor for that would release it, so it stays open.
+fn may_be_locked(file: c_int) -> bool {
+    // SAFETY: the structure consists of integers, and is live.
+    unsafe {
+        let mut lock = libc::flock { l_type: libc::F_WRLCK as _, ..std::mem::zeroed() };
+        libc::syscall(libc::SYS_fcntl, file, libc::F_OFD_GETLK, &raw mut lock) == 0
+            && (c_int::from(lock.l_type) == libc::F_RDLCK || lock.l_pid == rustix::process::getpid().as_raw_pid())
     }
 }
 

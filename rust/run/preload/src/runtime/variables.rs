@@ -7,6 +7,8 @@ use std::ffi::{CStr, CString, c_char};
 use std::ptr::null_mut;
 use std::sync::OnceLock;
 
+use crate::next_function::GETENV;
+
 pub const PRELOAD: &[u8] = b"LD_PRELOAD";
 /// Its value has an entry on each line.
 pub const CARRIED: &[u8] = b"WEFT_RUN_CARRIED";
@@ -58,16 +60,26 @@ pub fn carried() -> &'static [CString] {
     ENTRIES.get().or_else(read).map_or(&[], Vec::as_slice)
 }
 
-/// A variable of the program, or else of the job.
-pub fn find(name: &[u8]) -> Option<&'static CStr> {
-    Environment::of_process().get(name).or_else(|| carried().iter().find_map(|entry| value_in(entry, name)))
+fn find_carried(name: &[u8]) -> Option<&'static CStr> {
+    carried().iter().find_map(|entry| value_in(entry, name))
 }
 
+/// A variable of the program, or else of the job.
+pub fn find(name: &[u8]) -> Option<&'static CStr> {
+    Environment::of_process().get(name).or_else(|| find_carried(name))
+}
+
+/// An allocator may call this while it starts, and then nothing may be looked up.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getenv(name: *const c_char) -> *mut c_char {
     // SAFETY: the caller gives a string.
-    let name = Some(unsafe { CStr::from_ptr(name) }.to_bytes()).filter(|name| !name.is_empty());
-    name.and_then(find).map_or(null_mut(), |value| value.as_ptr().cast_mut())
+    let (bytes, next) = unsafe { (CStr::from_ptr(name).to_bytes(), GETENV.if_found().map(|next| next(name))) };
+    let found = match next {
+        Some(value) if !value.is_null() => return value,
+        Some(_) => find_carried(bytes),
+        None => find(bytes),
+    };
+    found.map_or(null_mut(), |value| value.as_ptr().cast_mut())
 }
 
 /// Restores the program's environment, before its own code.
