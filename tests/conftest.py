@@ -3,6 +3,7 @@
 import gc
 import inspect
 import os
+import signal
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -30,6 +31,8 @@ def pytest_sessionstart() -> None:
     """Keep the settings of the caller's shell from the tests. pytest has chosen its own colours by now."""
     for name in (*OWN_SETTINGS, *OUTPUT_SETTINGS):
         os.environ.pop(name, None)
+    # A shell ignores SIGINT in its background jobs, and their children would inherit that.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     # A proxy stays set for the tests that install packages.
     direct = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
     os.environ["no_proxy"] = ",".join(filter(None, (direct, "127.0.0.1", "localhost")))

@@ -28,9 +28,9 @@ xargs -P 4 -I TEST sh -c 'setsid -w timeout -k 1 900 "$0/TEST" >TEST.said 2>&1; 
 # Each script compares its output with the expected one. Some tests open the terminal.
 _RUN_BASH_TESTS = r"""
 cp -r "$0/tests" "$(mktemp -d)/tests" && cd "$_" || exit
-export PATH=$0/weft:$PWD:$PATH THIS_SH=/bin/bash BUILD_DIR=$0 TMPDIR=$PWD
+export PATH=$0/weft:$PWD:$PATH THIS_SH=/bin/bash BUILD_DIR=$0
 ls run-* | grep -vE 'run-(all|minimal|gprof)$' | xargs -P 3 -I TEST sh -c '
-    BASH_TSTOUT=$PWD/TEST.got setsid -w timeout -k 1 600 sh TEST >TEST.said 2>&1; status=$?
+    TMPDIR=$(mktemp -d) BASH_TSTOUT=$PWD/TEST.got setsid -w timeout -k 1 600 sh TEST >TEST.said 2>&1; status=$?
     cat TEST.said; echo "TEST: status $status"'
 """
 

@@ -13,7 +13,8 @@ from weft.runtime.signal_relay import STOPPING, SignalRelay
 TERMINATING: Final = frozenset({signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT})
 """The signals with which a user or a scheduler asks a job to exit."""
 _REACTION_S: Final = 10.0
-"""A program that exits within this time after such a signal is taken to have exited because of it."""
+"""A program that exits within this time after SIGINT or SIGTERM is taken to have exited because of it. The other two
+must kill it, because programs also use them to reload or to print their state."""
 _POLL_S: Final = 0.05
 _CHANGES: Final = os.WEXITED | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
 
@@ -83,9 +84,11 @@ def stop_until_continued(number: int) -> None:
 def _ending(change: "os.waitid_result", received_s: dict[int, float], relay: SignalRelay) -> Ending:
     killer = None if change.si_code == os.CLD_EXITED else change.si_status
     since_s = time.monotonic() - _REACTION_S
+    heeded = (one for one in (signal.SIGINT, signal.SIGTERM) if signal.getsignal(one) != signal.SIG_IGN)
+    has_reacted = any(received_s.get(one, since_s) > since_s for one in heeded)
     return Ending(
         status=change.si_status if killer is None else 128 + killer,
-        was_asked=any(at_s > since_s or one == killer for one, at_s in received_s.items() if one in TERMINATING),
+        was_asked=has_reacted or killer in TERMINATING & received_s.keys(),
         is_interrupt=killer == signal.SIGINT and relay.was_group_interrupted,
     )
 
@@ -100,11 +103,11 @@ def _raise_with_default_action(number: int) -> None:
 
 
 def _is_in_foreground() -> bool:
-    """Whether this process is in the foreground job of a terminal."""
+    """Whether this process is in the foreground job of its parent, which is then a shell that waits for it to stop."""
     with suppress(OSError):
         terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK)
         try:
-            return os.tcgetpgrp(terminal) == os.getpgrp()
+            return os.tcgetpgrp(terminal) == os.getpgrp() != os.getpgid(os.getppid()) and os.getsid(0) != os.getpgrp()
         finally:
             os.close(terminal)
     return False

@@ -15,7 +15,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
-#include <sys/mount.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -236,7 +235,7 @@ static void other_network(void) {
     if (child == 0) _exit(zero_pages(data, BYTES) != 0);
     CHECK(child > 0);
     await_children();
-    if (mount("none", "/var/tmp", "tmpfs", 0, NULL)) _exit(dprintf(1, "no namespace\n") < 0);
+    if (syscall(SYS_mount, "none", "/var/tmp", "tmpfs", 0, NULL)) _exit(dprintf(1, "no namespace\n") < 0);
     child = fork();
     if (child < 0) CHECK(errno == EPERM && dprintf(1, "refused\n"));
     await_children();

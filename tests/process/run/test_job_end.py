@@ -4,6 +4,7 @@ import gzip
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -82,6 +83,25 @@ def test_idle_processes_are_killed_and_named_in_one_message(start: Start, tmp_pa
     assert {"sleep", "yes", "tail", "bash"} < set(named)
     assert not any(Path("/proc", process).exists() for process in named.values())
     assert (tmp_path / "sorted").read_text() == "a\nb\n", "it finishes once the idle writers of its pipe are gone"
+
+
+def test_writer_to_a_socket_waits_for_its_reader(tmp_path: Path) -> None:
+    ours, theirs = socket.socketpair()
+    script = "head -c 4M /dev/zero & (sleep 1; touch paused) &"
+    run = [sys.executable, "-c", SHORTENED.format("IDLE_S = 0.3"), "run", "--remote", "0", "--", "sh", "-c", script]
+    with ours, subprocess.Popen(run, cwd=tmp_path, stdout=theirs), ours.makefile("rb") as output:
+        theirs.close()
+        wait_until((tmp_path / "paused").exists)
+        assert len(output.read()) == 4 << 20
+
+
+def test_hangup_that_the_program_survives_does_not_shorten_the_wait(start: Start, tmp_path: Path) -> None:
+    script = "trap 'seen=1' HUP; (sleep 0.5; touch result) & echo ready; until [ $seen ]; do sleep 0.05; done"
+    job = start(script, shortened="ASKED_WORK_S = 0")
+    job.stdout.readline()
+    job.send_signal(signal.SIGHUP)
+    assert finish(job) == (0, "")
+    assert (tmp_path / "result").exists()
 
 
 def test_polling_loop_is_idle(start: Start) -> None:

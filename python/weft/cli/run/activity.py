@@ -17,6 +17,10 @@ _WORKING_BYTES_PER_S: Final = 256 << 10
 """Nor do processes that read and write this much, which is far more than a log or a heartbeat."""
 _STEP_S_MAX: Final = 0.5
 """A longer time between two samples means that this process did not run, and probably neither did the others."""
+_WRITES: Final = {"x86_64": (1, 20, 40, 44, 46, 328), "aarch64": (64, 66, 71, 206, 211, 287)}.get(
+    os.uname().machine, ()
+)
+"""The numbers of `write`, `writev`, `sendfile`, `sendto`, `sendmsg` and `pwritev2`."""
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 _TIMES: Final = slice(14 - 3, 18 - 3)
 """The fields `utime` to `cstime` of proc_pid_stat(5), counted from the third, which follows the process's name."""
@@ -89,11 +93,20 @@ def _is_any_busy(processes: Sequence[int]) -> bool:
         for thread in _threads(process):
             if thread.state in "RD" or thread.wait_channel == "handle_userfault":
                 return True
-            if thread.wait_channel.endswith("pipe_write"):
-                with suppress(OSError, IndexError, ValueError):
-                    descriptor = int(read_process_file(process, f"{thread.folder}/syscall").split()[1], 16)
-                    full_pipes.add(Path(f"/proc/{process}/fd/{descriptor}").stat().st_ino)
+            with suppress(OSError, ValueError):
+                number, descriptor = read_process_file(process, f"{thread.folder}/syscall").split()[:2]
+                if int(number) in _WRITES:
+                    file = Path(f"/proc/{process}/fd/{int(descriptor, 16)}").stat()
+                    if stat.S_ISFIFO(file.st_mode):
+                        full_pipes.add(file.st_ino)
+                    elif _is_own_output(file):
+                        return True
     return bool(full_pipes and full_pipes.difference(*map(_pipes_read_by, processes)))
+
+
+def _is_own_output(file: os.stat_result) -> bool:
+    """Whether it is the socket or terminal to which this process writes too."""
+    return any(os.path.samestat(file, os.fstat(stream)) for stream in (1, 2))
 
 
 def _pipes_read_by(process: int) -> Iterator[int]:
