@@ -97,7 +97,7 @@ test-install: build  ## installs the wheel with only its declared dependencies o
 	  $(MATURIN) build --generate-stubs --profile $(PROFILE) --out $(BUILD)/wheel >$(BUILD)/wheel.log 2>&1 || { cat $(BUILD)/wheel.log; exit 1; }; }
 	@$(PYTHON) -m tests.installation $(or $(WHEEL),$(BUILD)/wheel/*.whl) $(PYTHONS)
 
-test-programs: build  ## over 200 Debian programs and the suites of CPython, Perl, PHP, SQLite, Redis and glibc under weft run, then programs with half of their memory; as root, on Debian
+test-programs: build  ## over 200 Debian programs and the suites of CPython, Perl, PHP, SQLite, Redis, bash and glibc under weft run, then programs with half of their memory; as root, on Debian
 	@$(SET_UP) tools programs
 	@$(PYTHON) -m tests.suites.sweep
 	@$(PYTHON) -m tests.suites

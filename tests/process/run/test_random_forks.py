@@ -3,6 +3,7 @@
 import os
 import subprocess
 from collections import defaultdict
+from itertools import zip_longest
 from pathlib import Path
 
 import pytest
@@ -36,7 +37,7 @@ def differences(native: dict[str, list[str]], paged: dict[str, list[str]]) -> li
     found = [f"{process} exists only when paged" for process in paged if process not in native]
     for process, expected in native.items():
         if (got := paged.get(process, [])) != expected:
-            at = next(index for index, pair in enumerate(zip([*got, ""], [*expected, "."])) if pair[0] != pair[1])  # noqa: B905
+            at = next(index for index, pair in enumerate(zip_longest(got, expected)) if pair[0] != pair[1])
             found.append(f"{process}, line {at}: {got[at : at + 1]} instead of {expected[at : at + 1]}")
     return found
 
