@@ -134,16 +134,22 @@ void toggle_logger(void) {
 /* Before glibc 2.36, Weft defers signals until `fork` returns. */
 static int is_modern(void) { return strverscmp(gnu_get_libc_version(), "2.36") >= 0; }
 
-static void in_fork_handler(void) {
+static __thread int was_blocked;
+
+static int allocate_and_check_mask(void) {
     sigset_t blocked;
     pthread_sigmask(SIG_BLOCK, NULL, &blocked);
     free(memset(malloc(300000), 1, 300000));
-    /* A child does not have its own path yet, so it prints only what must not happen. */
-    if (!has_timer_thread && is_modern() && sigismember(&blocked, SIGPWR)) say("signals are blocked in a fork handler");
+    return sigismember(&blocked, SIGPWR);
 }
 
-static void before_fork(void) { in_fork_handler(), say("before a fork %016lx", digest()); }
-void add_fork_handlers(void) { pthread_atfork(before_fork, in_fork_handler, in_fork_handler); }
+/* A child does not have its own path yet, so this prints only what must not happen. */
+static void after_fork(void) {
+    if (allocate_and_check_mask() != was_blocked && is_modern()) say("the mask has changed in a fork handler");
+}
+
+static void before_fork(void) { was_blocked = allocate_and_check_mask(), say("before a fork %016lx", digest()); }
+void add_fork_handlers(void) { pthread_atfork(before_fork, after_fork, after_fork); }
 
 /* The constructor of plugin.c calls this. */
 void enlist(void) {
