@@ -43,8 +43,10 @@ def describe_system_failure(error: BaseException) -> str | None:
 
     if is_about(errno.EMFILE, errno.ENFILE):
         return f"{text}; {_advise_on_files()}"
-    if isinstance(error, MemoryError) or is_about(errno.ENOMEM) or "failed to map segment" in text:
-        limits = _name_limits(_MEMORY_LIMITS)
+    limits = _name_limits(_MEMORY_LIMITS)
+    # Not every failed allocation in the interpreter and its extensions raises MemoryError.
+    may_be_allocation = bool(limits) and isinstance(error, SystemError | ImportError)
+    if isinstance(error, MemoryError) or is_about(errno.ENOMEM) or "failed to map segment" in text or may_be_allocation:
         return f"{text}; raise {limits}, or set that limit inside the job" if limits else f"{text}; free some memory"
     if is_about(errno.EAGAIN) or "can't start new thread" in text:
         limits = _name_limits(_TASK_LIMITS | _MEMORY_LIMITS)
