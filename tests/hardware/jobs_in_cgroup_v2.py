@@ -16,6 +16,8 @@ from tests.process.run.filling_programs import FILL, FILL_UNPAGED
 
 LIMIT_MIB = 256
 DEADLINE_S = 1200
+# The guest evicts by copying, which also takes executable pages.
+FILL_SHARED = FILL_UNPAGED.replace("MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC", "MAP_SHARED")
 
 
 class Cgroup:
@@ -70,8 +72,8 @@ def main() -> None:
         check_default_size(finish(late.start("b", FILL, "140"), 0))
         finish(first, 0)
 
-        output = finish(Cgroup("killed", "memory.max", environment).start("a", FILL_UNPAGED), 137, -9)
-        assert re.search(r"OOM-killed.* has 256.0 MiB.* could not be paged: .*executable", output)
+        output = finish(Cgroup("killed", "memory.max", environment).start("a", FILL_SHARED), 137, -9)
+        assert re.search(r"OOM-killed.* has 256.0 MiB.* could not be paged: that is shared memory", output)
 
 
 if __name__ == "__main__":
