@@ -94,8 +94,8 @@ def fork() -> None:
 
 def leave_child() -> None:
     """End before a child that needs the memory."""
+    parent = os.getpid()
     if os.fork() == 0:
-        parent = os.getppid()
         while os.getppid() == parent:
             time.sleep(0.01)
         check()
@@ -106,8 +106,8 @@ def leave_child() -> None:
 
 def die_before_child() -> None:
     """Be killed before a child that needs the memory."""
+    parent = os.getpid()
     if os.fork() == 0:
-        parent = os.getppid()
         while os.getppid() == parent:
             time.sleep(0.01)
         time.sleep(1)

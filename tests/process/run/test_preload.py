@@ -145,7 +145,7 @@ def test_child_outlives_its_parent(pool: Pool) -> None:
 def test_child_of_a_killed_parent_reads_no_zeros(pool: Pool) -> None:
     child = grow(pool, "die_before_child")
     assert child.wait(WHOLE_S) == 128 + signal.SIGKILL
-    assert not any("other bytes" in line or "child is whole" in line for line in child.lines), child.lines
+    assert lines_of_program(child) == ["filled", "the child is whole"]
 
 
 def test_lost_lender_ends_the_program_with_a_remedy(pool: Pool) -> None:
