@@ -99,7 +99,7 @@ def test_user_mode_faults_on_an_older_kernel_are_limited_but_sufficient() -> Non
     findings = check_userfaultfd(OLDER_KERNEL | {"kernel_faults": False})
 
     assert [finding.state for finding in findings] == ["limited", "ok", "ok"]
-    assert "stops short" in findings[0].meaning
+    assert "EFAULT or returns a short count" in findings[0].meaning
 
 
 def test_kernel_that_cannot_evict_still_attaches() -> None:

@@ -18,7 +18,8 @@ def check_userfaultfd(report: Mapping[str, str | int | bool]) -> list[Finding]:
     found, _, remedy = obstacle.partition("; ")
     if pages_by_signals(report):
         meaning = (
-            "page faults are slower, and a system call such as read(2) into a non-resident page fails or stops short"
+            "page faults are slower, and a system call such as read(2) into a non-resident page fails with EFAULT or "
+            "returns a short count"
         )
         return [
             missing("userfaultfd", found, meaning=meaning, remedy=remedy),
@@ -37,7 +38,10 @@ def _check_privilege(report: Mapping[str, str | int | bool]) -> Finding:
     return limited(
         "userfaultfd",
         "available for user-mode faults only",
-        meaning="a system call such as read(2) into a non-resident page fails or stops short; direct access works",
+        meaning=(
+            "a system call such as read(2) into a non-resident page fails with EFAULT or returns a short count; direct "
+            "access works"
+        ),
         remedy=f"prefetch such ranges first, or {advise_on_kernel_faults()}{device}",
     )
 
