@@ -1,7 +1,9 @@
 """Ctrl-C, Ctrl-Z and `fg` work in an interactive shell as they do without `weft run`."""
 
 import os
+import re
 import select
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -85,3 +87,18 @@ def test_background_job_stops_for_terminal_input(terminal: Terminal) -> None:
     terminal.type("jobs -l\n", "tty input")
     terminal.type("fg\n", "sed")
     terminal.type("line\n", "got line")
+
+
+def test_program_in_a_script_continues_after_it_alone_was_stopped(terminal: Terminal, tmp_path: Path) -> None:
+    """As by `cpulimit`. Nothing would continue `weft run`."""
+    (tmp_path / "script").write_text(f"{RUN} sh -c 'echo ids $$ $PPID.; exec head -1'; echo status $?")
+    ids = re.search(r"ids (\d+) (\d+)", terminal.type("sh script\n", ".\r\n"))
+    program, wrapper = map(int, ids.groups())
+    status = Path(f"/proc/{program}/status")
+    os.kill(program, signal.SIGSTOP)
+    wait_until(lambda: "stopped" in status.read_text())
+    # The wrapper takes SIGCHLD first, so it forwards this only if it has not stopped.
+    os.kill(wrapper, signal.SIGRTMIN)
+    wait_until(lambda: int(re.search(r"ShdPnd:\s*(\w+)", status.read_text())[1], 16))
+    os.kill(program, signal.SIGCONT)
+    terminal.type("", f"status {128 + signal.SIGRTMIN}")
