@@ -1,6 +1,6 @@
 //! The job's variables in a process whose parent has given it an environment without them.
 //!
-//! The parent's [library](crate::exec::environment) then passes three entries, and this one takes them out again, so that the
+//! The parent's [library](crate::exec::environment) then adds two entries, and this one takes them out again, so that the
 //! program finds exactly the environment that it was given. `getenv` still answers for the job's variables: MPI libraries need some.
 
 use std::ffi::{CStr, CString, c_char};
