@@ -42,6 +42,7 @@ impl Visit<'_> {
         thread.stub.pins.release();
         thread.has_own_mask.set(false);
         thread.own_mask.store(0, Ordering::Relaxed);
+        thread.awaits_sigsys.store(false, Ordering::Relaxed);
         thread.progress.take();
         let Some(perform) = self.in_handler(&call) else {
             thread.opens_in.set(sharing::note_call(&call));
@@ -69,6 +70,7 @@ impl Visit<'_> {
         Some(match call.number {
             libc::SYS_rt_sigaction => |visit, call| Some(visit.change_action(call.arguments).err().unwrap_or(0)),
             libc::SYS_rt_sigprocmask => |visit, call| Some(visit.change_mask(call.arguments).err().unwrap_or(0)),
+            libc::SYS_rt_sigpending => |visit, call| Some(visit.list_pending(call.arguments).err().unwrap_or(0)),
             libc::SYS_sigaltstack => |visit, call| Some(visit.change_stack(call.arguments).err().unwrap_or(0)),
             libc::SYS_rt_sigreturn => |visit, _| {
                 visit.return_from_handler();
@@ -105,6 +107,12 @@ impl Visit<'_> {
         result
     }
 
+    /// Has the stub make the call again, after an interruption that the program must not notice.
+    pub fn repeat_call(&mut self) {
+        self.thread.stub.pins.release();
+        self.send_to_stub();
+    }
+
     /// Pins the memory of the call, or of its next piece, and has the stub make it.
     fn send_to_stub(&mut self) {
         let (thread, whole) = (self.thread, self.thread.call.get());
@@ -112,6 +120,9 @@ impl Visit<'_> {
         let is_split = progress.total > 0;
         let mut call = transfer.filter(|_| is_split).map_or(whole, |it| streams::piece(&it, thread, &self.memory));
         self.hide_sigsys(&mut call);
+        if self.answer_with_pending(&whole) {
+            return;
+        }
         let buffers = match refusals::buffers_of(&call) {
             Ok(buffers) => buffers,
             Err(error) => return self.return_to_program(-i64::from(error)),

@@ -10,7 +10,6 @@ use libc::{REG_EFL, REG_RAX, REG_RDI, REG_RDX, REG_RIP, REG_RSI, REG_RSP, SIGSEG
 
 use crate::actions::{self, Action};
 use crate::frame::{Frame, Info, Stack, bit};
-use crate::hooks;
 use crate::program_memory::ProgramMemory;
 use crate::thread::Thread;
 
@@ -50,9 +49,6 @@ impl Visit<'_> {
     pub fn deliver(&mut self, info: &Info, mask: u64) {
         let (signal, action) = (info.signal, self.thread.actions().take(info.signal));
         let is_blocked = signal == SIGSYS && mask & bit(SIGSYS) != 0;
-        if is_blocked && !info.is_fault() && !action.is_ignored() {
-            hooks::stop(format_args!("it has received SIGSYS while it blocks that signal, which the gate needs"));
-        }
         if !action.is_handler() || is_blocked {
             return take_default_action(info, &action);
         }

@@ -98,6 +98,7 @@ extern "C" fn on_signal(signal: c_int, _: *mut c_void, context: *mut Context) {
             visit.take_signal();
         }
     }
+    visit.release_pending();
     // Not at the start: a signal can interrupt the handler before its first instruction.
     thread.has_postponed.set(false);
     thread.set_dispatched(true);

@@ -19,9 +19,10 @@ use crate::assembly::{self, SYSCALL_BYTES, system_call};
 use crate::delivery::Visit;
 use crate::forwarding;
 use crate::frame::{Call, Frame, Info, bit};
+use crate::pending;
 use crate::thread::{Held, Thread};
 
-const INTERRUPTED: i64 = -(libc::EINTR as i64);
+pub const INTERRUPTED: i64 = -(libc::EINTR as i64);
 /// The timer repeats, because it may fire before the call has begun.
 const FIRST_TICK_NS: u64 = 100_000;
 const TICK_NS: u64 = 1_000_000;
@@ -32,9 +33,16 @@ pub fn postpone(frame: &mut Frame) {
     frame.context.mask |= bit(frame.info.signal);
 }
 
-/// Whether a signal comes from the timer of a held one. It may arrive after that was delivered.
+/// Whether a signal comes from the timer of a held one, or from [`send_tick`]. It may arrive after it has served its purpose.
 pub fn is_tick(thread: &Thread, info: &Info) -> bool {
     info.signal == SIGSYS && info.code == libc::SI_TIMER && info.details[1] == thread.stack_top()
+}
+
+/// Interrupts another thread, so that it looks for a [pending] SIGSYS.
+pub fn send_tick(thread: &Thread) {
+    let mut tick = Info::of_kernel(SIGSYS);
+    (tick.code, tick.details[1]) = (libc::SI_TIMER, thread.stack_top());
+    tick.send_to(thread.id());
 }
 
 impl Visit<'_> {
@@ -51,14 +59,28 @@ impl Visit<'_> {
         let (stub, trap) = (assembly::stub(), assembly::result_trap());
         let mut arrived = forwarding::route(thread, info).filter(|info| !is_tick(thread, info));
         let mut mask = thread.shown_mask(self.frame.context.mask);
-        if stub.contains(&at) || (trap..=trap + SYSCALL_BYTES).contains(&at) {
-            let (result, is_holding) = (self.frame.context.get(REG_RAX) as i64, thread.held.get().info.signal != 0);
+        let is_in_call = stub.contains(&at) || (trap..=trap + SYSCALL_BYTES).contains(&at);
+        let (result, is_holding) = (self.frame.context.get(REG_RAX) as i64, thread.held.get().info.signal != 0);
+        let is_interrupted = is_in_call && at != stub.start && result == INTERRUPTED;
+        if is_interrupted && thread.has_own_mask.get() {
+            mask = thread.own_mask.load(Ordering::Relaxed);
+        }
+        if info.signal == SIGSYS && !info.is_fault() {
+            arrived = self.sift_sigsys(arrived, mask & bit(SIGSYS) != 0 || is_in_call && is_holding);
+            // The program has nothing to handle, so its call continues.
+            let repeats = is_interrupted || at == stub.start && thread.awaits_sigsys.load(Ordering::Relaxed);
+            if arrived.is_none() && !is_holding && is_in_call {
+                if repeats {
+                    return self.repeat_call();
+                } else if at == stub.start {
+                    return;
+                }
+            }
+        }
+        if is_in_call {
             if is_holding && let Some(info) = arrived.take().filter(|info| info.signal != SIGSYS) {
                 self.frame.info = info;
                 postpone(self.frame);
-            }
-            if at != stub.start && result == INTERRUPTED && thread.has_own_mask.get() {
-                mask = thread.own_mask.load(Ordering::Relaxed);
             }
             let is_over = match at == stub.start {
                 true if self.frame.context.get(REG_RCX) == 0 => false,
@@ -74,6 +96,15 @@ impl Visit<'_> {
             self.deliver_held();
         }
         arrived.inspect(|info| self.deliver(info, mask));
+    }
+
+    /// The SIGSYS that the program is to handle now, after one has `arrived`, or a tick.
+    fn sift_sigsys(&self, arrived: Option<Info>, is_blocked: bool) -> Option<Info> {
+        if is_blocked {
+            arrived.inspect(|info| pending::keep(self.thread, *info));
+            return None;
+        }
+        arrived.or_else(|| pending::take(self.thread)).filter(|_| !self.thread.actions().get(SIGSYS).is_ignored())
     }
 
     /// Ends a call that the kernel was about to restart. It has decided that by the action for the signal that has `arrived`, which

@@ -29,6 +29,7 @@ mod frame;
 mod handler;
 mod hooks;
 mod interruption;
+mod pending;
 mod program_memory;
 mod refusals;
 mod signal_calls;

@@ -8,8 +8,10 @@ use std::sync::atomic::Ordering;
 use libc::{REG_RSP, SS_DISABLE, SS_ONSTACK};
 
 use crate::actions::SIGNALS;
+use crate::assembly::system_call;
 use crate::delivery::{SS_AUTODISARM, Visit};
 use crate::frame::{Call, Context, Info, MASK_BYTES, Stack, UNBLOCKABLE, bit};
+use crate::pending;
 
 const INVALID: i64 = -(libc::EINVAL as i64);
 /// The kernel's `MINSIGSTKSZ`.
@@ -27,6 +29,9 @@ impl Visit<'_> {
             return Err(INVALID);
         }
         let before = new.map_or_else(|| Ok(actions.get(signal)), |new| actions.replace(signal, new))?;
+        if signal == libc::SIGSYS && new.is_some_and(|new| new.is_ignored()) {
+            pending::discard_all(self.thread);
+        }
         if old == 0 { Ok(()) } else { self.memory.write(old, &before) }
     }
 
@@ -46,6 +51,20 @@ impl Visit<'_> {
             });
         }
         if old == 0 { Ok(()) } else { self.memory.write(old, &before) }
+    }
+
+    /// `rt_sigpending`
+    pub fn list_pending(&mut self, [at, set_bytes, ..]: [u64; 6]) -> Result<(), i64> {
+        if set_bytes > MASK_BYTES {
+            return Err(INVALID);
+        }
+        let mut set = 0_u64;
+        // SAFETY: the set is a live value.
+        unsafe { system_call(libc::SYS_rt_sigpending, [&raw mut set as u64, MASK_BYTES]) };
+        set |= if pending::exists(self.thread) { bit(libc::SIGSYS) } else { 0 };
+        set &= self.thread.shown_mask(self.frame.context.mask);
+        // SAFETY: the kernel would write there too.
+        unsafe { self.memory.copy(at, &raw const set as u64, set_bytes) }
     }
 
     /// `sigaltstack`
@@ -107,7 +126,13 @@ impl Visit<'_> {
         let Ok(set) = self.memory.read::<u64>(at) else { return };
         self.thread.own_mask.store(if is_mask { set & !UNBLOCKABLE } else { 0 }, Ordering::Relaxed);
         self.thread.has_own_mask.set(is_mask);
-        if set & bit(SIGSYS) != 0 {
+        let has_sigsys = set & bit(SIGSYS) != 0;
+        match call.number {
+            SYS_signalfd | SYS_signalfd4 if has_sigsys => pending::note_signalfd(self.thread),
+            SYS_signalfd | SYS_signalfd4 => {}
+            _ => self.thread.awaits_sigsys.store(has_sigsys != is_mask, Ordering::SeqCst),
+        }
+        if has_sigsys {
             let copy = self.thread.signal_set.as_ptr() as u64;
             self.thread.signal_set.set([set & !bit(SIGSYS), copy, set_bytes]);
             *argument = if is_indirect { copy + MASK_BYTES } else { copy };

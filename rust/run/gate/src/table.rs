@@ -155,7 +155,7 @@ table! {
 
     // Signals. `signal_calls.rs` has the four calls that never reach the kernel.
     SYS_kill | SYS_tkill | SYS_tgkill | SYS_pidfd_open | SYS_pidfd_getfd => [],
-    SYS_rt_sigpending | SYS_rt_sigsuspend => [Fixed(0, SIGNAL_SET)],
+    SYS_rt_sigsuspend => [Fixed(0, SIGNAL_SET)],
     SYS_rt_sigtimedwait => [Fixed(0, SIGNAL_SET), Fixed(1, SIGNAL_INFO), Fixed(2, PAIR)],
     SYS_rt_sigqueueinfo | SYS_pidfd_send_signal => [Fixed(2, SIGNAL_INFO)],
     SYS_rt_tgsigqueueinfo => [Fixed(3, SIGNAL_INFO)],

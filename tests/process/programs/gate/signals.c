@@ -164,6 +164,63 @@ CASE(actions) {
     signal(SIGBUS, SIG_IGN), raise(SIGBUS);
 }
 
+static int is_pending(int signal) {
+    sigset_t *set = evicted(PAGE);
+    CHECK(sigpending(set) == 0);
+    return sigismember(set, signal);
+}
+
+static sigset_t only_sigsys;
+static volatile pid_t receiver;
+
+static void note_receiver(int signal, siginfo_t *info, void *context) { receiver = gettid(); }
+
+static void *send_sigsys_then_write(void *unused) {
+    await_call(&main_id, awaited_call);
+    kill(getpid(), SIGSYS), usleep(20000);
+    CHECK(write(ends[1], "x", 1) == 1);
+    return 0;
+}
+
+static void *accept_sigsys(void *unused) {
+    pthread_sigmask(SIG_UNBLOCK, &only_sigsys, 0);
+    main_id = gettid();
+    SHOW(outcome(syscall(SYS_pause))), SHOW(receiver == gettid());
+    return 0;
+}
+
+CASE(blocked_sigsys) {
+    sigset_t none;
+    siginfo_t *info = evicted(PAGE);
+    sigemptyset(&none), sigemptyset(&only_sigsys), sigaddset(&only_sigsys, SIGSYS);
+    handle(SIGSYS, count, 0), sigprocmask(SIG_BLOCK, &only_sigsys, 0);
+    SHOW(is_pending(SIGSYS)), raise(SIGSYS), raise(SIGSYS), kill(getpid(), SIGSYS), SHOW(is_pending(SIGSYS)), SHOW(arrived);
+    if (fork() == 0) _exit(is_pending(SIGSYS));
+    int status;
+    wait(&status), SHOW(status);
+    sigprocmask(SIG_UNBLOCK, &only_sigsys, 0), SHOW(arrived), sigprocmask(SIG_BLOCK, &only_sigsys, 0);
+    raise(SIGSYS), SHOW(outcome(sigsuspend(&none))), SHOW(arrived), SHOW(mask_now());
+    sigqueue(getpid(), SIGSYS, (union sigval){7}), SHOW(sigwaitinfo(&only_sigsys, info)), SHOW(info->si_value.sival_int);
+    raise(SIGSYS), signal(SIGSYS, SIG_IGN), SHOW(is_pending(SIGSYS));
+}
+
+CASE(blocked_sigsys_in_threads) {
+    pthread_t other;
+    char byte;
+    sigemptyset(&only_sigsys), sigaddset(&only_sigsys, SIGSYS);
+    handle(SIGSYS, note_receiver, 0), sigprocmask(SIG_BLOCK, &only_sigsys, 0);
+    CHECK(pipe(ends) == 0);
+    main_id = gettid(), awaited_call = SYS_poll, pthread_create(&other, 0, send_sigsys_then_write, 0);
+    SHOW(outcome(poll(&(struct pollfd){ends[0], POLLIN}, 1, -1))), SHOW(read(ends[0], &byte, 1)), pthread_join(other, 0);
+    SHOW(sigwaitinfo(&only_sigsys, 0));
+    awaited_call = SYS_read, pthread_create(&other, 0, send_sigsys_then_write, 0);
+    SHOW(outcome(read(ends[0], &byte, 1))), pthread_join(other, 0), SHOW(sigwaitinfo(&only_sigsys, 0));
+    awaited_call = SYS_rt_sigtimedwait, pthread_create(&other, 0, send_sigsys_then_write, 0);
+    SHOW(outcome(sigwaitinfo(&only_sigsys, 0))), pthread_join(other, 0), SHOW(receiver);
+    main_id = 0, pthread_create(&other, 0, accept_sigsys, 0);
+    await_call(&main_id, SYS_pause), kill(getpid(), SIGSYS), pthread_join(other, 0);
+}
+
 static void note_value(int signal, siginfo_t *info, void *context) { arrived += info->si_value.sival_int == arrived; }
 
 static void *queue_values(void *thread) {
