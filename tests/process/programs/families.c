@@ -16,6 +16,7 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -277,6 +278,29 @@ ssize_t readlink(const char *path, char *into, size_t length) {
     return syscall(SYS_readlinkat, AT_FDCWD, path, into, length);
 }
 
+static void no_free_descriptor(void) {
+    struct rlimit limit;
+    CHECK(getrlimit(RLIMIT_NOFILE, &limit) == 0 && (limit.rlim_cur = 64, setrlimit(RLIMIT_NOFILE, &limit) == 0));
+    while (dup(1) >= 0) {}
+    pid_t child = fork();
+    CHECK(child >= 0 && dup(1) == -1 && getrlimit(RLIMIT_NOFILE, &limit) == 0 && limit.rlim_cur == 64);
+    if (child == 0) _exit(zero_pages(data, BYTES) != 0);
+    await_children();
+}
+
+/* A child that has joined the job has a second thread, its agent. */
+static void child_has_joined(void) {
+    for (int round = 0; round < 20; round++) {
+        pid_t child = fork();
+        if (child == 0) pause();
+        char path[64], status[4096] = "";
+        int file = open((sprintf(path, "/proc/%d/status", child), path), O_RDONLY);
+        CHECK(read(file, status, sizeof status - 1) > 0 && close(file) == 0);
+        CHECK(kill(child, SIGKILL) == 0 && waitpid(child, NULL, 0) == child);
+        CHECK(strstr(status, "Threads:\t1\n") == NULL);
+    }
+}
+
 int main(int count, char **words) {
 #define ON(name) if (strcmp(words[1], name) == 0)
     /* This gives the executable its own copy of the variable, which the C library then uses too. */
@@ -297,6 +321,8 @@ int main(int count, char **words) {
     ON("paged-forker") close(is_filled[1]), pause();
     if (record) advised(MADV_NORMAL);
     ON("c-library") c_library();
+    ON("no-free-descriptor") no_free_descriptor();
+    ON("child-has-joined") child_has_joined();
     ON("raw-clone") raw_clone();
     ON("failed-forks") failed_forks();
     ON("other-network") other_network();

@@ -55,6 +55,16 @@ def test_thread_may_fault_inside_the_library(pool, program, what):
 
 
 @pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["reported", "announced"])
+def test_program_forks_with_as_many_files_as_its_soft_limit_allows(pool, program, forks):
+    assert output_of(pool, *forks, program, "no-free-descriptor") == ["right"]
+
+
+@pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["reported", "announced"])
+def test_fork_returns_when_the_child_has_joined(pool, program, forks):
+    assert output_of(pool, *forks, program, "child-has-joined") == ["right"]
+
+
+@pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["reported", "announced"])
 def test_handler_of_a_signal_that_arrives_during_fork_may_fork(pool, program, forks):
     assert output_of(pool, *forks, program, "signal-in-fork") == ["right"]
 

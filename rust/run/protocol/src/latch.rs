@@ -14,10 +14,12 @@ const AWAITED: u32 = 2;
 pub struct Latch(AtomicU32);
 
 impl Latch {
+    /// Makes threads wait.
     pub fn close(&self) {
         self.0.fetch_max(CLOSED, SeqCst);
     }
 
+    /// Lets them continue.
     pub fn open(&self) {
         if self.0.load(SeqCst) != OPEN && self.0.swap(OPEN, SeqCst) == AWAITED {
             let _ = futex::wake(&self.0, Flags::empty(), i32::MAX.cast_unsigned());

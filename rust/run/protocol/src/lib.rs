@@ -15,5 +15,6 @@ mod mailbox;
 mod messages;
 
 pub use connection::Connection;
+pub use latch::Latch;
 pub use mailbox::{BLOCK_BYTES, ControlArea, Mailbox, ROUND_BLOCKS};
 pub use messages::{DECLINED, Method, Order, Outcome, Report, Request, Token};

@@ -3,7 +3,8 @@
 use std::ffi::{c_char, c_int};
 use std::io::ErrorKind::{ConnectionRefused, PermissionDenied};
 
-use super::deferred_signals;
+use super::file_limit::beyond_file_limit;
+use super::{child_start, deferred_signals};
 use crate::agent::joining::Welcome;
 use crate::job::state::{Access, Phase, Process};
 use crate::next_function::{DAEMON, FORK, FORKPTY};
@@ -20,7 +21,8 @@ fn rehearse(process: &mut Process) -> Result<(), (String, c_int)> {
         obstacles::check_file_limit().map_err(|cause| (cause, libc::EAGAIN))?;
     }
     let needs_privilege = !parent.reports_forks && !weft_sys::call_pins::are_in_use();
-    match Welcome::request(None).and_then(|welcome| needs_privilege.then(|| welcome.open_uffd()).transpose()) {
+    let join = || Welcome::request(None).and_then(|welcome| needs_privilege.then(|| welcome.open_uffd()).transpose());
+    match beyond_file_limit(join) {
         // Only a refusal by the pager keeps it from serving a reported child.
         Err(error) if !parent.reports_forks || error.kind() == std::io::ErrorKind::Other => {
             let number =
@@ -37,7 +39,7 @@ fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
         set_errno(number);
         return -1;
     }
-    deferred_signals::around(fork)
+    child_start::around(|| deferred_signals::around(fork))
 }
 
 #[unsafe(no_mangle)]

@@ -5,7 +5,9 @@
 //! C library touches before that is [made resident](libc_footprint), and the pager verifies that it has touched nothing else.
 
 mod calls;
+mod child_start;
 mod deferred_signals;
+mod file_limit;
 mod libc_footprint;
 
 use std::cell::Cell;
@@ -28,6 +30,7 @@ use crate::runtime::heap_locks::{self, HeapLocks};
 use crate::runtime::threads::BlockedSignals;
 use crate::runtime::{kernel_maps, obstacles, own_heap, threads};
 use crate::tracking;
+use file_limit::beyond_file_limit;
 
 /// A fork in progress.
 struct Fork {
@@ -85,6 +88,9 @@ extern "C" fn prepare() {
     deferred_signals::begin();
     let (signals, access) = (BlockedSignals::new(), Access::exclusive());
     access.iter().for_each(|access| access.process(find_wiped_mappings));
+    if access.as_ref().is_some_and(|access| access.process(|process| process.active_membership().is_some())) {
+        child_start::expect();
+    }
     let announcement = access.as_ref().and_then(|access| access.process(announce));
     FORK.set(Some(ManuallyDrop::new(Fork { heap, signals, announcement, access })));
 }
@@ -107,7 +113,7 @@ fn announce(process: &mut Process) -> Option<io::Result<Welcome>> {
         libc_footprint::make_resident(process);
     }
     process.advise_forks(0..u64::MAX, libc::MADV_DOFORK);
-    Some(Welcome::request(Some(parent.space)))
+    Some(beyond_file_limit(|| Welcome::request(Some(parent.space))))
 }
 
 /// Also called after a fork has failed. The pager drops its snapshot when the connection closes.
@@ -134,6 +140,7 @@ unsafe extern "C" fn begin_child() {
         access.process(|process| take_over(process, announcement));
     }
     heap.release_in_child();
+    child_start::report();
     drop(signals);
 }
 
@@ -142,6 +149,7 @@ fn take_over(process: &mut Process, announcement: Option<io::Result<Welcome>>) {
     let gaps: Vec<_> = process.mappings.all().filter(|(_, flags)| flags.is_not_inherited).collect();
     gaps.into_iter().for_each(|(gap, _)| drop(process.mappings.remove(gap)));
     let parent = process.active_membership();
+    thread_count::forget_other_threads();
     (process.agent, process.membership, process.locks_future) = (None, None, false);
     if STATE.job.get().is_some() && parent.is_none_or(|parent| join(process, parent, announcement)) {
         job().claim();
@@ -154,7 +162,8 @@ fn take_over(process: &mut Process, announcement: Option<io::Result<Welcome>>) {
 fn join(process: &mut Process, parent: Membership, announcement: Option<io::Result<Welcome>>) -> bool {
     let reported =
         parent.reports_forks.then(|| job().served_space()).flatten().map(|space| Membership { space, ..parent });
-    let welcome = announcement.unwrap_or_else(|| Welcome::request(None)).map_err(|error| obstacles::explain(&error));
+    let welcome = announcement.unwrap_or_else(|| beyond_file_limit(|| Welcome::request(None)));
+    let welcome = welcome.map_err(|error| obstacles::explain(&error));
     let joined = welcome.and_then(|welcome| match reported {
         Some(membership) => agent::start(process, Origin::Known(&welcome, membership)),
         None if parent.reports_forks => Err("`weft run` has exited".to_owned()),

@@ -16,8 +16,12 @@ pub fn create_exit_key(at_exit: extern "C" fn(*mut c_void)) -> Option<libc::pthr
 
 /// Called at the start, and in each forked child.
 pub fn count_only_this_thread() {
-    COUNT.store(1, Ordering::SeqCst);
+    forget_other_threads();
     subtract_at_exit();
+}
+
+pub fn forget_other_threads() {
+    COUNT.store(1, Ordering::SeqCst);
 }
 
 /// Counts a thread that is about to be started.

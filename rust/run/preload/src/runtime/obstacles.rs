@@ -50,6 +50,12 @@ impl RaisedFileLimit {
         let low = Some(getrlimit(Resource::Nofile)).filter(|limit| limit.current.is_some_and(|it| it < FILES_MIN));
         Ok(Self(low.filter(|low| setrlimit(Resource::Nofile, Rlimit { current: Some(FILES_MIN), ..*low }).is_ok())))
     }
+
+    /// Raises it to the hard limit.
+    pub fn to_maximum() -> Self {
+        let low = getrlimit(Resource::Nofile);
+        Self(setrlimit(Resource::Nofile, Rlimit { current: low.maximum, ..low }).ok().map(|()| low))
+    }
 }
 
 impl Drop for RaisedFileLimit {
