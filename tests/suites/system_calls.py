@@ -24,9 +24,17 @@ _OTHER_FOLDERS = (
     "fadvise fstatat pread prlimit pselect pwrite recv send sigaction signal sigpending sigprocmask sigsuspend "
     "sigtimedwait sigwait sigwaitinfo wait waitpid"
 )
-_QUICK_S = 2
-# Some tests run a program that lies beside them, and some leave processes behind.
+_PROCESS_FOLDERS = (
+    "alarm clone clone3 execl execle execlp execv execve execveat execvp exit exit_group fork futex get_robust_list "
+    "gettid kill pause pidfd_send_signal rt_sigaction rt_sigprocmask rt_sigqueueinfo rt_sigsuspend rt_sigtimedwait "
+    "rt_tgsigqueueinfo set_robust_list set_tid_address sgetmask sigaction sigaltstack sighold signal signalfd "
+    "signalfd4 sigpending sigprocmask sigrelse sigsuspend sigtimedwait sigwait sigwaitinfo ssetmask tgkill tkill "
+    "vfork wait wait4 waitid waitpid"
+)
+_QUICK_S, _SLOW_S = 2, 120
+# Some tests run a program that lies beside them, and some leave processes behind. The limit is that of a login.
 _RUN_EACH = """
+ulimit -Sn 1024
 for test; do
     PATH=${test%/*}:$PATH setsid env --default-signal timeout -k 1 $0 $test >output 2>&1 &
     wait $!; status=$?
@@ -51,19 +59,28 @@ def cpython_file(name: str, _: Path) -> Suite:
 
 def ltp(_: Path) -> Suite:
     """The tests of the gate's calls in the built tree that LTP names, as far as they pass quickly for this user."""
+    calls = {name for path in TABLE.glob("*.rs") for name in re.findall(r"SYS_([a-z]\w+)", path.read_text())}
+    return _passing_tests("LTP", {*calls, *_OTHER_FOLDERS.split()}, _QUICK_S)
+
+
+def ltp_processes(_: Path) -> Suite:
+    """Its tests of forks, programs, signals and threads that pass for this user."""
+    return _passing_tests("LTP processes", set(_PROCESS_FOLDERS.split()), _SLOW_S)
+
+
+def _passing_tests(title: str, names: set[str], limit_s: int) -> Suite:
     if not (root := Path(os.environ.get("LTP", ""))).joinpath("runtest/syscalls").exists():
         raise SystemExit("weft: set LTP to a checkout of the Linux Test Project in which `make` has run")
-    calls = {name for path in TABLE.glob("*.rs") for name in re.findall(r"SYS_([a-z]\w+)", path.read_text())}
-    folders = [root / "testcases/kernel/syscalls" / name for name in sorted({*calls, *_OTHER_FOLDERS.split()})]
+    folders = [root / "testcases/kernel/syscalls" / name for name in sorted(names)]
     listed = {
         line.split()[1] for line in (root / "runtest/syscalls").read_text().splitlines() if len(line.split()) == 2
     }
     built = [path for folder in folders for path in sorted(folder.glob("*")) if path.name in listed]
-    quick = subprocess.run(["bash", "-c", _RUN_EACH, str(_QUICK_S), *built], capture_output=True, check=True).stdout
+    quick = subprocess.run(["bash", "-c", _RUN_EACH, str(limit_s), *built], capture_output=True, check=True).stdout
     passing = _read_statuses(quick.decode(errors="replace"))
     tests = [str(path) for path in built if passing.get(path.name) == "ok"]
-    command = ["env", "LTP_TIMEOUT_MUL=4", "bash", "-c", _RUN_EACH, "120", *tests]
-    return Suite("LTP", (root / "VERSION").read_text().strip(), Path.cwd(), command, _read_statuses)
+    command = ["env", "LTP_TIMEOUT_MUL=4", "bash", "-c", _RUN_EACH, str(_SLOW_S), *tests]
+    return Suite(title, (root / "VERSION").read_text().strip(), Path.cwd(), command, _read_statuses)
 
 
 def _read_statuses(text: str) -> Outcomes:
@@ -78,4 +95,4 @@ def _read_statuses(text: str) -> Outcomes:
     return outcomes
 
 
-SUITES = {**{name: partial(cpython_file, name) for name in CPYTHON_FILES}, "ltp": ltp}
+SUITES = {**{name: partial(cpython_file, name) for name in CPYTHON_FILES}, "ltp": ltp, "ltp-processes": ltp_processes}
