@@ -10,6 +10,7 @@ use crate::assembly::system_call;
 pub const MASK_BYTES: u64 = 8;
 /// No mask blocks these.
 pub const UNBLOCKABLE: u64 = bit(libc::SIGKILL) | bit(libc::SIGSTOP);
+pub const INTERRUPTED: i64 = -(libc::EINTR as i64);
 const ARGUMENTS: [c_int; 6] = [REG_RDI, REG_RSI, REG_RDX, REG_R10, REG_R8, REG_R9];
 
 /// A signal, as a set.

@@ -15,6 +15,7 @@ use crate::hooks::{self, HOOKS, Hooks};
 use crate::interruption;
 use crate::program_memory::ProgramMemory;
 use crate::thread::{self, Thread};
+use crate::ticks;
 
 // <asm-generic/siginfo.h>, <linux/audit.h>
 const SYS_USER_DISPATCH: c_int = 2;
@@ -121,7 +122,7 @@ fn on_nested_signal(thread: &Thread, frame: &mut Frame) {
     match assembly::recovery_from(frame.context.get(REG_RIP)).filter(|_| !is_lost) {
         Some(next) if frame.info.is_fault() => frame.context.set(REG_RIP, next),
         None if frame.info.is_fault() => delivery::take_default_action(&frame.info, &actions::DEFAULT),
-        _ if interruption::is_tick(thread, &frame.info) => {}
+        _ if ticks::is_tick(thread, &frame.info) => {}
         _ => {
             thread.has_postponed.set(true);
             interruption::postpone(frame);

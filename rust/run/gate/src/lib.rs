@@ -36,6 +36,7 @@ mod signal_calls;
 mod splitting;
 mod table;
 mod thread;
+mod ticks;
 
 pub use handler::{arm, bypass, leave};
 pub use hooks::{Hooks, Unknown};

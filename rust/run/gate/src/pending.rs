@@ -8,10 +8,10 @@ use libc::{REG_RIP, SI_TKILL, SIGSYS};
 
 use crate::assembly;
 use crate::delivery::Visit;
-use crate::frame::{Call, Info, bit};
+use crate::frame::{Call, INTERRUPTED, Info, bit};
 use crate::hooks;
-use crate::interruption::{self, INTERRUPTED};
 use crate::thread::Thread;
+use crate::ticks;
 
 /// Few programs ever receive SIGSYS, and the others need not look for one.
 static HAS_KEPT: AtomicBool = AtomicBool::new(false);
@@ -28,7 +28,7 @@ pub fn keep(thread: &Thread, info: Info) {
     place.with(|kept| *kept = if kept.signal == 0 { info } else { *kept });
     let accepts = |other: &&Thread| other.awaits_sigsys.load(SeqCst) || !other.blocks(SIGSYS);
     if !is_for_thread && let Some(other) = siblings(thread).filter(|it| !std::ptr::eq(*it, thread)).find(accepts) {
-        interruption::send_tick(other);
+        ticks::send_tick(other);
     }
 }
 
