@@ -23,7 +23,7 @@ use crate::incoming_notifications::Notices;
 use crate::ipc::{IpcServer, Watch, serve_endpoint};
 use crate::link::Link;
 use crate::link::rdma::Rdma;
-use crate::link::transport_switch::{Facts, LinkStatus};
+use crate::link::status::{Facts, LinkStatus};
 use crate::progress::tag_matching::Matching;
 use crate::progress::{Command, Core, Mailbox};
 use crate::registered_buffers::{Memory, MemoryCounts};

@@ -31,7 +31,7 @@ pub use endpoint::{Endpoint, EndpointConfig, EndpointStatus};
 pub use failure::Failure;
 pub use incoming_notifications::Notice;
 pub use ipc::{IpcCounters, IpcServer, IpcUpgrade};
-pub use link::transport_switch::{Facts, LinkStatus};
+pub use link::status::{Facts, LinkStatus};
 pub use link::{FastTransport, Link};
 pub use piece::{Direction, Part};
 pub use registered_buffers::{ADVERTS_MAX, Memory, MemoryCounts, REGISTRATIONS_MAX, Reachable, Withdraw};

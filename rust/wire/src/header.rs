@@ -9,14 +9,12 @@
 //!
 //! The control messages between endpoints have a format of their own, in `control_message.rs`.
 
-use crate::{HELLO_BYTES_MAX, MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, RANGES_MAX, WireError};
+use crate::{HELLO_BYTES_MAX, MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, RANGES_MAX, VERSION, WireError};
 
 /// The size of every header in bytes.
 pub const HEADER_BYTES: usize = 64;
 /// The first four bytes of every frame.
 pub const MAGIC: [u8; 4] = *b"WEFT";
-/// The version that this crate supports.
-pub const VERSION: u8 = 1;
 
 /// The kind of a frame. This list is complete; later features do not add to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

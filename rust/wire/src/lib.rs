@@ -38,7 +38,7 @@ pub use handshake::{
     ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_ENCRYPTION,
     FEATURE_FILL, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket, tls_seed,
 };
-pub use header::{Flags, HEADER_BYTES, Header, Kind, MAGIC, VERSION};
+pub use header::{Flags, HEADER_BYTES, Header, Kind, MAGIC};
 pub use item::{ITEM_BYTES, Item};
 pub use notification_size::{NOTICE_BYTES_MAX, NOTICE_NAME_BYTES_MAX, NOTICE_PART_BYTES_MAX, check_notification};
 pub use opening::{OPENING_BYTES, decode_opening, encode_opening, open_request};
@@ -48,6 +48,8 @@ pub use secret::{cluster_of_secret, from_hex, serial_of_secret};
 pub use stripes_to_keep::{STRIPE_BYTES, STRIPE_DIGEST_TOPIC, Unflushed, UnflushedExtents};
 pub use wire_error::WireError;
 
+/// The version that this crate supports.
+pub const VERSION: u8 = 1;
 /// Largest payload of one frame, in bytes. Larger transfers are split, so that no peer can make another hold more.
 pub const PAYLOAD_BYTES_MAX: u64 = 64 << 20;
 /// Most ranges in one frame: sixteen kilobytes of range list, received into a fixed buffer.

@@ -178,7 +178,7 @@ impl IpcLane {
                 let views = self.attached.iter().filter(|attached| attached.shown.is_some()).count();
                 let shown = descriptor
                     .filter(|_| mapped_buffers::may_map(views))
-                    .and_then(|descriptor| mapped_buffers::map(&self.neighbour, &self.watch, &granted, descriptor, 0));
+                    .and_then(|descriptor| self.watch.map(&self.neighbour, &granted, descriptor, 0));
                 self.attached.push(Attached { granted, shown });
                 let mut header = Header::new(Kind::Reply, 0);
                 header.handle = self.attached.len() as u64;

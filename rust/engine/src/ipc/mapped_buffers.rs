@@ -8,7 +8,6 @@
 //! What if the owner is killed? Its memory stays mapped here unchanged. The end of its connection reaches
 //! [`super::Watch`] within the time of a wake-up; reads before that return the last content.
 
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex, TryLockError, Weak};
 
@@ -17,9 +16,6 @@ use weft_sys::memory::Span;
 use weft_sys::neighbour::{Connection, Slate};
 use weft_sys::view::View;
 use weft_wire::Range;
-
-use crate::ipc::Watch;
-use crate::ipc::asking_for_access::Granted;
 
 /// Most buffers of one neighbour that one lane maps; a process can have 65 530 mappings. Further buffers are copied by
 /// the kernel.
@@ -157,21 +153,6 @@ pub fn gather(view: &View, ranges: &[Range], into: &[Span], from: usize, to: usi
         }
         range_from = range_to;
     }
-}
-
-/// Maps a granted buffer, with `tail` more bytes behind it, and registers it with the watch. Returns `None` if that is
-/// not possible, since all memory can also be reached another way.
-pub fn map(
-    neighbour: &Arc<Neighbour>,
-    watch: &Watch,
-    granted: &Granted,
-    descriptor: OwnedFd,
-    tail: usize,
-) -> Option<Arc<MappedBuffer>> {
-    let length = usize::try_from(granted.length).ok()?.checked_add(tail)?;
-    let view = View::take(descriptor, granted.offset, length).ok()?;
-    let shown = neighbour.show(view, granted.place, granted.gate, granted.expires_at_ms);
-    watch.add(neighbour).is_ok().then_some(shown)
 }
 
 /// Whether a lane that has mapped so many buffers may map another.

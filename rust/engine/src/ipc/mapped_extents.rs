@@ -14,7 +14,7 @@ use weft_wire::{Flags, Header, Kind, PAGE_BYTES, Range, SPARSE_PAGES_MAX};
 
 use crate::ipc::Watch;
 use crate::ipc::asking_for_access;
-use crate::ipc::mapped_buffers::{self, MappedBuffer, Neighbour, ReadOutcome, gather};
+use crate::ipc::mapped_buffers::{MappedBuffer, Neighbour, ReadOutcome, gather};
 use crate::ipc::sharing_server::AttachRequest;
 
 /// How long a lender on this host has to say hello, or to hand over an extent, before TCP is used.
@@ -111,8 +111,7 @@ impl MappedExtents {
         };
         let Some(Ok(granted)) = asking_for_access::granted(&answer[..length]) else { return };
         let Ok(tail) = usize::try_from(written_bytes(granted.length)) else { return };
-        let mapped =
-            descriptor.and_then(|descriptor| mapped_buffers::map(neighbour, &self.watch, &granted, descriptor, tail));
+        let mapped = descriptor.and_then(|descriptor| self.watch.map(neighbour, &granted, descriptor, tail));
         if let Some(shown) = mapped {
             self.counters.extents.fetch_add(1, Ordering::Relaxed);
             let (content, expires_at_ms) = (granted.length, granted.expires_at_ms);

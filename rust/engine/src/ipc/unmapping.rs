@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
@@ -15,8 +15,10 @@ use std::time::Duration;
 
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::{Interest, Poller, Ready, Waker};
+use weft_sys::view::View;
 
-use crate::ipc::mapped_buffers::Neighbour;
+use crate::ipc::asking_for_access::Granted;
+use crate::ipc::mapped_buffers::{MappedBuffer, Neighbour};
 
 /// How often gates and expiry are checked while anything is mapped. No mapping outlives its right by more than this.
 const SWEEP_EVERY: Duration = Duration::from_millis(250);
@@ -51,6 +53,21 @@ impl Watch {
         poller.add(waker.as_fd(), TOKEN_WAKER, Interest::READ)?;
         let state = Mutex::new(Watched { token_next: TOKEN_FIRST, ..Watched::default() });
         Ok(Self(Arc::new(Shared { poller, waker, closing: AtomicBool::new(false), now_ms, state })))
+    }
+
+    /// Maps a granted buffer, with `tail` more bytes behind it, and watches it. Returns `None` if that is
+    /// not possible, since all memory can also be reached another way.
+    pub fn map(
+        &self,
+        neighbour: &Arc<Neighbour>,
+        granted: &Granted,
+        descriptor: OwnedFd,
+        tail: usize,
+    ) -> Option<Arc<MappedBuffer>> {
+        let length = usize::try_from(granted.length).ok()?.checked_add(tail)?;
+        let view = View::take(descriptor, granted.offset, length).ok()?;
+        let shown = neighbour.show(view, granted.place, granted.gate, granted.expires_at_ms);
+        self.add(neighbour).is_ok().then_some(shown)
     }
 
     /// Watches the mappings of a neighbour from now on. Call it after every new mapping.

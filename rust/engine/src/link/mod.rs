@@ -6,9 +6,10 @@
 //! writes of the old one. So an abandoned write can never overwrite a later one.
 
 pub(crate) mod rdma;
+pub(crate) mod status;
 pub(crate) mod tcp_after_refusal;
 pub(crate) mod tcpx;
-pub(crate) mod transport_switch;
+mod transport_switch;
 pub(crate) mod work_queue;
 
 use std::fmt;

@@ -4,7 +4,6 @@
 //! switches to it, and falls back when it fails. What if a transport breaks during transfers? They are repeated over
 //! TCP, which always stays available, and the reason is kept for status reports.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,40 +15,11 @@ use crate::byte_counts::{TRANSPORTS, reason};
 use crate::calls::caller_lane::OpenLane;
 use crate::ipc::IpcTransport;
 use crate::link::rdma::Rdma;
+use crate::link::status::{Facts, LinkStatus};
 use crate::link::tcpx::BounceTransport;
 use crate::link::{CALLER_LANES_MAX, FastTransport, Link};
 use crate::progress::Command;
 use crate::{Endpoint, Failure};
-
-/// What two processes learned about each other in their greetings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Facts {
-    /// Both run on one kernel.
-    pub same_machine: bool,
-    /// Both belong to one user.
-    pub same_user: bool,
-    /// This end serves neighbours, or is client-only and looks for them.
-    pub answers_here: bool,
-    /// The other end serves neighbours.
-    pub answers_there: bool,
-}
-
-/// The status of a link, for people.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LinkStatus {
-    /// The peer's name.
-    pub peer: String,
-    /// The address on which it listens.
-    pub address: SocketAddr,
-    /// The transport of the newest data lane.
-    pub transport: &'static str,
-    /// The transport that was selected. Lanes use TCP where it fails.
-    pub wanted: &'static str,
-    /// Why the last lane of a faster transport did not connect, or broke; `None` while it works.
-    pub last_error: Option<String>,
-    /// Bytes moved, by transport.
-    pub moved: Vec<(&'static str, u64)>,
-}
 
 impl Endpoint {
     /// Chooses for callers that do not: IPC to a neighbour, otherwise a queue pair, otherwise TCP; with a bounce buffer

@@ -9,6 +9,7 @@
 //! ```
 
 pub(crate) mod aligned_bytes;
+pub(crate) mod base_stream;
 pub(crate) mod checksummed_stream;
 pub(crate) mod compression;
 pub(crate) mod damage;

@@ -14,6 +14,7 @@ use weft_sys::readiness::{self, Interest};
 use weft_sys::socket::{self, Wait};
 use weft_wire::{Flags, HEADER_BYTES, Header, Kind, WireError};
 
+use crate::connections::base_stream::BaseStream;
 use crate::connections::compression::LinkWatch;
 use crate::connections::damage;
 use crate::connections::nonblocking_lane::{Driven, Finished, Forgotten, Submission};
@@ -102,7 +103,7 @@ impl<R: Receiver> TcpConnection<R> {
         // The stream is still in use: dropping this must not close it.
         self.open = false;
         let (stream, requests) =
-            (std::mem::replace(&mut self.stream, Stream::Gone), std::mem::take(&mut self.requests));
+            (std::mem::replace(&mut self.stream, Stream::new(BaseStream::Gone)), std::mem::take(&mut self.requests));
         let (peer, compression_agreed, watch) = (self.peer.clone(), self.compression_agreed, self.watch.take());
         TcpConnection {
             stream,
@@ -267,7 +268,7 @@ impl<R: Receiver> Driven for TcpConnection<R> {
     fn close(&mut self) {
         if self.open {
             self.open = false;
-            let _ = self.stream.shutdown(std::net::Shutdown::Both);
+            let _ = self.stream.base.shutdown(std::net::Shutdown::Both);
         }
     }
 }
@@ -284,7 +285,7 @@ impl<R: Receiver> TcpConnection<R> {
         if self.watch.is_none() {
             self.watch = stream.end_records();
         }
-        if let Some(watch) = self.watch.take_if(|watch| watch.starts(stream, payload_bytes)) {
+        if let Some(watch) = self.watch.take_if(|watch| watch.starts(&stream.base, payload_bytes)) {
             header.flags = header.flags.with(Flags::COMPRESSED);
             stream.send_records(HEADER_BYTES, watch);
         }

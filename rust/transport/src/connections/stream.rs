@@ -1,307 +1,99 @@
-//! A connection that is plain, checksummed or under TLS, and may be compressed above that. Everything above sees only bytes.
+//! A connection whose two directions may be compressed independently. Everything above sees only bytes.
 
 use std::io;
-use std::net::{Shutdown, TcpStream};
+use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::time::Instant;
 
 use weft_sys::memory::Span;
-use weft_sys::socket::{self, Wait};
+use weft_sys::socket::Wait;
 
-use crate::connections::checksummed_stream::ChecksummedStream;
-use crate::connections::compression::{CompressedStream, LinkWatch};
-use crate::connections::tls::verify::covers;
-use crate::connections::tls::{CertificateFault, Tls, TlsFault, TlsStream};
-use crate::{Identity, Keys, TransportError};
+use crate::connections::base_stream::BaseStream;
+use crate::connections::compression::{LinkWatch, RecordReader, RecordWriter};
 
-/// A connection. The choice costs one comparison per system call, and plain bytes are passed on unchanged.
-pub(crate) enum Stream {
-    /// Without TLS.
-    Plain(TcpStream),
-    /// Without TLS, in records with a checksum.
-    Checksummed(Box<ChecksummedStream>),
-    /// Under TLS.
-    Tls(Box<TlsStream>),
-    /// Compressed in at least one direction.
-    Compressed(Box<CompressedStream>),
-    /// The connection was handed on.
-    Gone,
+/// A connection. As under TLS, accepted bytes may still be here, and more may have arrived than a receive had room for.
+pub(crate) struct Stream {
+    /// The connection beneath. Bytes must not be sent or received through it while that direction is compressed.
+    pub base: BaseStream,
+    writer: Option<Box<RecordWriter>>,
+    reader: Option<Box<RecordReader>>,
 }
 
 impl Stream {
-    /// The client's end of a new connection. Certificate files come before derived certificates.
-    ///
-    /// # Errors
-    /// As [`TlsStream::connect`].
-    pub fn connect(
-        socket: TcpStream,
-        identity: &Identity,
-        keys: &Keys,
-        encrypts: bool,
-        label: &str,
-        deadline: Instant,
-    ) -> Result<Self, TransportError> {
-        Ok(Self::Tls(Box::new(match &identity.tls {
-            Some(tls) => TlsStream::connect(socket, tls, label, deadline)?,
-            None if encrypts => TlsStream::connect_derived(socket, keys, label, deadline)?,
-            None => return Ok(Self::Plain(socket)),
-        })))
+    /// Neither direction is compressed.
+    pub fn new(base: BaseStream) -> Self {
+        Self { base, writer: None, reader: None }
     }
 
-    /// The server's end of a connection that was just accepted.
-    ///
-    /// # Errors
-    /// As [`TlsStream::accept`].
-    pub fn accept(socket: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
-        Ok(match tls {
-            None => Self::Plain(socket),
-            Some(tls) => Self::Tls(Box::new(TlsStream::accept(socket, tls)?)),
-        })
-    }
-
-    /// Continues an accepted plain connection under TLS, of which `arrived` was received already.
-    pub fn accept_encryption(&mut self, keys: &Keys, arrived: &[u8]) {
-        *self = Self::Tls(Box::new(TlsStream::accept_derived(self.take_plain(), keys, arrived)));
-    }
-
-    /// Continues a plain connection in records with a checksum.
-    pub fn add_checksums(&mut self) {
-        *self = Self::Checksummed(Box::new(ChecksummedStream::new(self.take_plain())));
-    }
-
-    fn take_plain(&mut self) -> TcpStream {
-        match std::mem::replace(self, Self::Gone) {
-            Self::Plain(socket) => socket,
-            other => unreachable!("only a plain connection is converted, not {other:?}"),
-        }
-    }
-
-    /// Whether it is under TLS.
-    pub fn is_encrypted(&self) -> bool {
-        match self {
-            Self::Compressed(compressed) => compressed.inner.is_encrypted(),
-            other => matches!(other, Self::Tls(_)),
-        }
-    }
-
-    /// Whether a receive that did not fill its memory has left nothing behind, so that the socket announces what follows.
+    /// As [`BaseStream::is_drained`].
     pub fn is_drained(&self) -> bool {
-        match self {
-            Self::Plain(_) | Self::Gone => true,
-            Self::Checksummed(checksummed) => checksummed.is_drained(),
-            Self::Tls(tls) => tls.is_drained(),
-            Self::Compressed(compressed) => !compressed.receives_records() && compressed.inner.is_drained(),
-        }
+        self.reader.is_none() && self.base.is_drained()
     }
 
-    /// Whether records arrive whose content can be [used in place](Self::receive_in_place).
+    /// As [`BaseStream::has_records`].
     pub fn has_records(&self) -> bool {
-        match self {
-            Self::Checksummed(_) | Self::Tls(_) => true,
-            Self::Compressed(compressed) => !compressed.receives_records() && compressed.inner.has_records(),
-            Self::Plain(_) | Self::Gone => false,
-        }
+        self.reader.is_none() && self.base.has_records()
     }
 
-    /// Passes the next verified bytes to `take`, which returns how many it has used. That saves a copy.
-    ///
-    /// # Errors
-    /// As [`receive`](Self::receive); `UnexpectedEof` if the peer closed.
-    pub fn receive_in_place<T>(&mut self, take: impl FnOnce(&[u8]) -> (usize, T)) -> io::Result<T> {
-        let content = match self {
-            Self::Checksummed(checksummed) => checksummed.peek(Wait::No)?,
-            Self::Tls(tls) => tls.peek(Wait::No)?,
-            Self::Compressed(compressed) => return compressed.inner.receive_in_place(take),
-            Self::Plain(_) | Self::Gone => unreachable!("it has no records"),
-        };
-        if content.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let (used, result) = take(content);
-        match self {
-            Self::Checksummed(checksummed) => checksummed.consume(used),
-            Self::Tls(tls) => tls.consume(used),
-            _ => {}
-        }
-        Ok(result)
+    /// As [`BaseStream::plain`].
+    pub fn plain(&self) -> Option<&TcpStream> {
+        self.base.plain().filter(|_| self.reader.is_none())
     }
 
-    /// Receives into `spans`, in order. Zero means that the peer closed.
-    ///
-    /// # Errors
-    /// As [`socket::receive`]; under TLS as [`TlsStream::receive`].
+    /// As [`BaseStream::receive`].
     #[inline]
     pub fn receive(&mut self, spans: &[Span], wait: Wait) -> io::Result<usize> {
-        match self {
-            Self::Plain(socket) => socket::receive(&*socket, spans, wait),
-            Self::Checksummed(checksummed) => checksummed.receive(spans, wait),
-            Self::Tls(tls) => tls.receive(spans, wait),
-            Self::Compressed(compressed) => compressed.receive(spans, wait),
-            Self::Gone => Err(io::ErrorKind::NotConnected.into()),
+        self.reader.take_if(|reader| reader.is_used_up());
+        match &mut self.reader {
+            Some(reader) => reader.receive(&mut self.base, spans, wait),
+            None => self.base.receive(spans, wait),
         }
     }
 
-    /// Sends `spans`, in order; may send fewer bytes than they hold.
-    ///
-    /// # Errors
-    /// As [`socket::send`]; under TLS as [`TlsStream::send`].
+    /// As [`BaseStream::send`].
     #[inline]
     pub fn send(&mut self, spans: &[Span], wait: Wait) -> io::Result<usize> {
-        match self {
-            Self::Plain(socket) => socket::send(&*socket, spans, wait),
-            Self::Checksummed(checksummed) => checksummed.send(spans, wait),
-            Self::Tls(tls) => tls.send(spans, wait),
-            Self::Compressed(compressed) => compressed.send(spans, wait),
-            Self::Gone => Err(io::ErrorKind::NotConnected.into()),
+        match &mut self.writer {
+            Some(writer) => writer.send(&mut self.base, spans, wait),
+            None => self.base.send(spans, wait),
         }
     }
 
-    /// Whether accepted bytes still wait for room in the kernel. Never true for a plain connection.
+    /// As [`BaseStream::is_unflushed`].
     #[inline]
     pub fn is_unflushed(&self) -> bool {
-        match self {
-            Self::Plain(_) | Self::Gone => false,
-            Self::Checksummed(checksummed) => checksummed.is_unflushed(),
-            Self::Tls(tls) => tls.is_unflushed(),
-            Self::Compressed(compressed) => compressed.is_unflushed(),
-        }
+        self.writer.as_deref().is_some_and(RecordWriter::is_unflushed) || self.base.is_unflushed()
     }
 
-    /// Gives them to the kernel.
-    ///
-    /// # Errors
-    /// As [`TlsStream::flush`].
+    /// As [`BaseStream::flush`].
     pub fn flush(&mut self, wait: Wait) -> io::Result<()> {
-        match self {
-            Self::Checksummed(checksummed) => checksummed.flush(wait),
-            Self::Tls(tls) => tls.flush(wait),
-            Self::Compressed(compressed) => compressed.flush(wait),
-            Self::Plain(_) | Self::Gone => Ok(()),
+        match &mut self.writer {
+            Some(writer) => writer.flush(&mut self.base, wait),
+            None => self.base.flush(wait),
         }
-    }
-
-    /// The socket, if what arrives is plain, so that it may be counted and received without this type.
-    pub fn plain(&self) -> Option<&TcpStream> {
-        match self {
-            Self::Plain(socket) => Some(socket),
-            Self::Compressed(compressed) if !compressed.receives_records() => compressed.inner.plain(),
-            Self::Checksummed(_) | Self::Tls(_) | Self::Compressed(_) | Self::Gone => None,
-        }
-    }
-
-    /// Whether the peer is on this machine.
-    pub fn is_local(&self) -> bool {
-        self.socket().is_ok_and(socket::is_local)
     }
 
     /// Sends compressed records, after `plain_bytes` that are sent as they are. Everything given before must have been
     /// sent.
     pub fn send_records(&mut self, plain_bytes: usize, watch: LinkWatch) {
-        self.compressed().send_records(plain_bytes, watch);
+        self.writer = Some(Box::new(RecordWriter::new(plain_bytes, watch)));
     }
 
     /// Ends the records that are sent, if they do not save time; returns the watch that may begin them again. Everything
     /// given before must have been sent.
     pub fn end_records(&mut self) -> Option<LinkWatch> {
-        match self {
-            Self::Compressed(compressed) => compressed.end_records(),
-            _ => None,
-        }
+        self.writer.as_deref_mut().and_then(RecordWriter::end_if_useless)
     }
 
     /// Expects records from now on, of which `arrived` were received already. Returns `false` if it already does.
     pub fn receive_records(&mut self, arrived: &[u8]) -> bool {
-        self.compressed().receive_records(arrived)
-    }
-
-    fn compressed(&mut self) -> &mut CompressedStream {
-        if !matches!(self, Self::Compressed(_)) {
-            let inner = std::mem::replace(self, Self::Gone);
-            *self = Self::Compressed(Box::new(CompressedStream::new(inner)));
-        }
-        match self {
-            Self::Compressed(compressed) => compressed,
-            _ => unreachable!("it was made just now"),
-        }
-    }
-
-    /// Receives raw bytes from the socket and ignores them.
-    ///
-    /// # Errors
-    /// As [`socket::receive`].
-    pub fn discard(&self, into: Span) -> io::Result<usize> {
-        socket::receive(self.socket()?, &[into], Wait::No)
-    }
-
-    /// Closes the connection, in one or both directions.
-    ///
-    /// # Errors
-    /// The socket's.
-    pub fn shutdown(&mut self, how: Shutdown) -> io::Result<()> {
-        match self {
-            Self::Tls(tls) => tls.send_close_alert(),
-            Self::Compressed(compressed) => return compressed.inner.shutdown(how),
-            Self::Plain(_) | Self::Checksummed(_) | Self::Gone => {}
-        }
-        self.socket()?.shutdown(how)
-    }
-
-    /// Checks that the peer may use `name`. Without certificate files any peer may, because the secret is the only proof.
-    ///
-    /// # Errors
-    /// The peer's certificate is for another name.
-    pub fn check_name(&self, name: &str) -> Result<(), TlsFault> {
-        let held = if let Self::Tls(tls) = self { tls.peer_names() } else { None };
-        let Some(held) = held.filter(|held| !covers(held, name)) else { return Ok(()) };
-        Err(TlsFault::TheirCertificate(CertificateFault::WrongName { claimed: name.to_owned(), held: held.to_vec() }))
-    }
-
-    /// Turns a connection into a plain one after its peer began without TLS; returns what the peer has sent.
-    pub fn become_plain(&mut self) -> Vec<u8> {
-        match std::mem::replace(self, Self::Gone) {
-            Self::Tls(tls) => {
-                let (socket, said) = tls.into_plain();
-                *self = Self::Plain(socket);
-                said
-            }
-            other => {
-                *self = other;
-                Vec::new()
-            }
-        }
-    }
-
-    fn socket(&self) -> io::Result<&TcpStream> {
-        match self {
-            Self::Plain(socket) => Ok(socket),
-            Self::Checksummed(checksummed) => Ok(checksummed.socket()),
-            Self::Tls(tls) => Ok(tls.socket()),
-            Self::Compressed(compressed) => compressed.inner.socket(),
-            Self::Gone => Err(io::ErrorKind::NotConnected.into()),
-        }
-    }
-}
-
-impl std::fmt::Debug for Stream {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Plain(_) => "Plain",
-            Self::Checksummed(_) => "Checksummed",
-            Self::Tls(_) => "Tls",
-            Self::Compressed(_) => "Compressed",
-            Self::Gone => "Gone",
-        })
+        let Some(reader) = RecordReader::after(self.reader.as_deref(), arrived) else { return false };
+        self.reader = Some(Box::new(reader));
+        true
     }
 }
 
 impl AsFd for Stream {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        match self {
-            Self::Plain(socket) => socket.as_fd(),
-            Self::Checksummed(checksummed) => checksummed.socket().as_fd(),
-            Self::Tls(tls) => tls.socket().as_fd(),
-            Self::Compressed(compressed) => compressed.inner.as_fd(),
-            Self::Gone => unreachable!("what was handed on is not asked"),
-        }
+        self.base.as_fd()
     }
 }

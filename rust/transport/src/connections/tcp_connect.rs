@@ -12,6 +12,7 @@ use weft_wire::{
     FEATURE_FILL, Header, Hello, Kind, ServerHello, WireError,
 };
 
+use crate::connections::base_stream::BaseStream;
 use crate::connections::compression::LinkWatch;
 use crate::connections::damage;
 use crate::connections::stream::Stream;
@@ -102,7 +103,7 @@ impl TcpLane {
         let unreachable = |cause| TransportError::Unreachable { peer: label.to_owned(), cause };
         let stream = socket::connect(address, &options.socket, options.timeout).map_err(unreachable)?;
         socket::set_waits(&stream, SLEEP_SLICE).map_err(unreachable)?;
-        let stream = Stream::connect(stream, identity, keys, encrypts, label, deadline)?;
+        let stream = Stream::new(BaseStream::connect(stream, identity, keys, encrypts, label, deadline)?);
         let mut lane = Self::over(
             TcpDriven::before_handshake(stream, label, InputBuffer::new()),
             Spin::new(options.spin).that_takes_turns(),
@@ -133,12 +134,12 @@ impl TcpLane {
             self.close();
             return Err(TransportError::WrongSecret { peer: server.name });
         }
-        if let Err(fault) = self.connection.stream.check_name(&server.name) {
+        if let Err(fault) = self.connection.stream.base.check_name(&server.name) {
             return Err(self.broken(|_| TransportError::Tls { peer: server.name, fault }));
         }
         let proof = ClientProof::prove(&keys.hello_key, &hello, &server);
-        let watch = LinkWatch::new(&self.connection.stream, identity.compression);
-        let is_plain = !self.connection.stream.is_encrypted();
+        let watch = LinkWatch::new(&self.connection.stream.base, identity.compression);
+        let is_plain = !self.connection.stream.base.is_encrypted();
         let features = FEATURE_ENCRYPTION
             | FEATURE_FILL
             | if watch.is_some() { FEATURE_COMPRESSION } else { 0 }
@@ -153,7 +154,7 @@ impl TcpLane {
         let agreed = head.offset & features;
         self.features = agreed;
         if agreed & FEATURE_CHECKSUMS != 0 {
-            self.connection.stream.add_checksums();
+            self.connection.stream.base.add_checksums();
         }
         if agreed & FEATURE_COMPRESSION != 0 {
             self.connection.agree_on_compression(watch);

@@ -5,8 +5,8 @@
 //! takes long, and therefore has a thread of its own.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use weft_sys::lent_memory::LentMemory;
@@ -16,33 +16,29 @@ use weft_wire::{Code, Refusal};
 use crate::Extent;
 use crate::lender::attachment_generation::DRAIN_MAX;
 
-/// Brings the result of the copy that is under way, if there is one.
-#[derive(Default)]
-pub(crate) struct DetachedReaders(Mutex<Option<Receiver<io::Result<()>>>>);
-
-impl DetachedReaders {
-    /// Succeeds once no reader that cannot be revoked would see a write to `extent`.
+impl Extent {
+    /// Succeeds once no reader that cannot be revoked would see a write to this extent.
     ///
     /// # Errors
     /// `Busy` while the extent is being copied, and `NoMemory` if that has failed.
-    pub fn leave(&self, extent: &Arc<Extent>) -> Result<(), Refusal> {
-        let name = || format!("extent {} of region {}", extent.index, extent.region_id);
+    pub(crate) fn leave_detached_readers(self: &Arc<Self>) -> Result<(), Refusal> {
+        let name = || format!("extent {} of region {}", self.index, self.region_id);
         let failed = |error: io::Error| {
             let remedy = "stop that program, or free memory on its machine";
             let detail = format!("a detached reader still maps {}, which cannot be copied: {error}; {remedy}", name());
             Refusal::new(Code::NoMemory, detail)
         };
-        let mut pending = self.0.lock_unpoisoned();
+        let mut pending = self.copy_result.lock_unpoisoned();
         let (result, wait) = match pending.take() {
             Some(result) => (result, Duration::ZERO),
-            None if extent.lent_memory().is_some_and(LentMemory::has_lasting_readers) => {
-                (begin_copy(Arc::clone(extent)).map_err(failed)?, DRAIN_MAX)
+            None if self.lent_memory().is_some_and(LentMemory::has_lasting_readers) => {
+                (begin_copy(Arc::clone(self)).map_err(failed)?, DRAIN_MAX)
             }
             None => return Ok(()),
         };
         match result.recv_timeout(wait) {
             // The result may be old, and the region may have been sealed and mapped again since.
-            Ok(Ok(())) if !extent.lent_memory().is_some_and(LentMemory::has_lasting_readers) => return Ok(()),
+            Ok(Ok(())) if !self.lent_memory().is_some_and(LentMemory::has_lasting_readers) => return Ok(()),
             Ok(Err(error)) => return Err(failed(error)),
             Err(RecvTimeoutError::Timeout) => *pending = Some(result),
             _ => {}

@@ -7,6 +7,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard, RwLockReadGuard};
 
 use twox_hash::XxHash3_64;
@@ -18,7 +19,6 @@ use weft_sys::parcel::{Parcel, Unpacking};
 use weft_wire::{Code, Range, Refusal, STRIPE_BYTES, Unflushed};
 
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
-use crate::lender::detached_readers::DetachedReaders;
 use crate::lender::partial_pages::{FILL_BYTES_MAX, PartialPages};
 use crate::lender::undo_log::{Content, UndoLog};
 use crate::lender::undo_log_file::{InheritedFiles, UndoLogFile};
@@ -104,7 +104,8 @@ pub struct Extent {
     memory: Memory,
     pub(crate) released: AtomicBool,
     writers: Mutex<Writers>,
-    pub(crate) detached_readers: DetachedReaders,
+    /// Brings the result of the copy for [detached readers](super::detached_readers), if one is under way.
+    pub(crate) copy_result: Mutex<Option<Receiver<io::Result<()>>>>,
     /// Undoes what the writer has written since its last flush; `None` if there is nothing to undo.
     undo_log: Mutex<Option<UndoLog>>,
     undo_log_file: Arc<UndoLogFile>,
@@ -156,7 +157,7 @@ impl Extent {
             memory,
             released: AtomicBool::new(false),
             writers: Mutex::new(Writers::new()),
-            detached_readers: DetachedReaders::default(),
+            copy_result: Mutex::default(),
             undo_log: Mutex::new(None),
             undo_log_file,
             torn: AtomicU64::new(0),

@@ -9,6 +9,7 @@ use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
 use weft_wire::{PAGE_BYTES, Range, Refusal};
 
+use crate::region::pages_of_other_programs::region_id;
 use crate::region::pinned_parts::PinnedParts;
 use crate::{ClaimedSource, PageState, Pages, Store};
 
@@ -82,9 +83,4 @@ impl Pages for ClaimedPages {
     fn pinnable_part(&self, part: u64) -> Option<Range> {
         self.parts.offer(part)
     }
-}
-
-/// The region name under which a node's window is served.
-pub(crate) fn region_id(node: u32) -> String {
-    format!("window-{node}")
 }

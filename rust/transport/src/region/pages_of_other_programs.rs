@@ -15,7 +15,6 @@ use weft_wire::{Grant, Mode, PAGE_BYTES, Rights};
 
 use crate::connections::tcp_connect::ConnectOptions;
 use crate::region::homes::{ExtentHome, Homes};
-use crate::region::own_pages_for_others::region_id;
 use crate::region::page_channel::Channel;
 use crate::region::pinned_parts::PinnedParts;
 use crate::region::router::{Place, Router};
@@ -24,6 +23,11 @@ use crate::{Identity, Upgrade};
 /// Most nodes a directory can name. Clusters of the uccl API have sixteen; a lender costs only a name and an empty
 /// slot.
 pub const NODES_MAX: u32 = 1024;
+
+/// The region name under which a node's window is served.
+pub(crate) fn region_id(node: u32) -> String {
+    format!("window-{node}")
+}
 
 /// Where a claimed window's remote pages come from.
 pub struct ClaimedSource {

@@ -8,37 +8,8 @@ use std::time::Duration;
 
 use weft_sys::socket::{self, SendProgress};
 
-use crate::connections::stream::Stream;
-
-/// When this process compresses what it sends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Compression {
-    /// On links on which it was measured to save time.
-    #[default]
-    Auto,
-    /// On every link, whatever it measures, for tests.
-    Always,
-    /// Never, and peers do not compress what they send to it.
-    Off,
-}
-
-impl Compression {
-    /// The variable that sets it.
-    pub const VARIABLE: &str = "WEFT_COMPRESSION";
-
-    /// Parses the variable's value.
-    ///
-    /// # Errors
-    /// What is wrong with it, as a sentence.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        match text.trim() {
-            "" | "auto" => Ok(Self::Auto),
-            "always" => Ok(Self::Always),
-            "off" => Ok(Self::Off),
-            other => Err(format!("{} must be one of auto, always, off, not {other:?}", Self::VARIABLE)),
-        }
-    }
-}
+use super::Compression;
+use crate::connections::base_stream::BaseStream;
 
 /// Links above this rate, in bytes per second, are never compressed. A CPU could gain a little up to twice of it, but a fast
 /// link between busy machines can seem as slow as that.
@@ -64,7 +35,7 @@ pub(crate) struct LinkWatch {
 impl LinkWatch {
     /// A watch for a connection whose peer supports compression. `None` if this side never compresses here: what stays
     /// on the machine is not worth it.
-    pub fn new(stream: &Stream, compression: Compression) -> Option<Self> {
+    pub fn new(stream: &BaseStream, compression: Compression) -> Option<Self> {
         let watches = match compression {
             Compression::Off => false,
             Compression::Always => true,
@@ -81,7 +52,7 @@ impl LinkWatch {
     }
 
     /// Notes a frame of `bytes` that is about to be sent. Returns whether to compress from this frame on.
-    pub fn starts(&mut self, stream: &Stream, bytes: usize) -> bool {
+    pub fn starts(&mut self, stream: &BaseStream, bytes: usize) -> bool {
         if self.resting > 0 {
             self.resting = self.resting.saturating_sub(bytes);
             return false;
@@ -116,7 +87,7 @@ pub(super) struct LinkMeter {
 
 impl LinkMeter {
     /// Notes that `bytes` are about to be sent. Returns whether there is a new measurement.
-    pub fn sends(&mut self, stream: &Stream, bytes: usize) -> bool {
+    pub fn sends(&mut self, stream: &BaseStream, bytes: usize) -> bool {
         self.unseen += bytes;
         if self.unseen < BYTES_PER_LOOK {
             return false;

@@ -15,12 +15,15 @@
 //! record. A second bit map would gain nothing: none of these was in the files and heaps that `benches links` sends.
 
 mod codecs;
-mod compressed_stream;
 mod gain;
 mod link_speed;
 mod reader;
+#[cfg(test)]
+mod round_trips;
+mod setting;
 mod writer;
 
-pub(crate) use compressed_stream::CompressedStream;
-pub use link_speed::Compression;
 pub(crate) use link_speed::LinkWatch;
+pub(super) use reader::RecordReader;
+pub use setting::Compression;
+pub(super) use writer::RecordWriter;

@@ -7,15 +7,15 @@ use weft_sys::socket::Wait;
 use weft_wire::{RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 
 use super::codecs;
+use crate::connections::base_stream::BaseStream;
 use crate::connections::record_buffers::Room;
-use crate::connections::stream::Stream;
 
 /// Room for a few records, so that one system call brings several.
 const INPUT_BYTES: usize = 256 << 10;
 const _: () = assert!(INPUT_BYTES > RECORD_HEAD_BYTES + RECORD_BYTES_MAX);
 
 /// The receiving half of a compressed connection.
-pub(super) struct RecordReader {
+pub(crate) struct RecordReader {
     input: Vec<u8>,
     start: usize,
     end: usize,
@@ -56,7 +56,7 @@ impl RecordReader {
     ///
     /// # Errors
     /// The connection's; `WouldBlock` if no whole record has arrived; `InvalidData` if one is damaged.
-    pub fn receive(&mut self, inner: &mut Stream, spans: &[Span], wait: Wait) -> io::Result<usize> {
+    pub fn receive(&mut self, inner: &mut BaseStream, spans: &[Span], wait: Wait) -> io::Result<usize> {
         let mut room = Room::new(spans);
         self.read(&mut room)?;
         room.check()?;
@@ -73,7 +73,7 @@ impl RecordReader {
         }
     }
 
-    fn pull(&mut self, inner: &mut Stream, wait: Wait) -> io::Result<()> {
+    fn pull(&mut self, inner: &mut BaseStream, wait: Wait) -> io::Result<()> {
         if self.start > 0 {
             self.input.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);

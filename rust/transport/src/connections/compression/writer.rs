@@ -9,14 +9,14 @@ use weft_wire::{Codec, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 
 use super::gain::Gain;
 use super::{LinkWatch, codecs};
+use crate::connections::base_stream::BaseStream;
 use crate::connections::record_buffers::{Output, Source};
-use crate::connections::stream::Stream;
 
 /// Most bytes of records kept while the kernel has no room: the link then never waits for the CPU.
 const AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// The sending half of a compressed connection.
-pub(super) struct RecordWriter {
+pub(crate) struct RecordWriter {
     /// Bytes that are still sent as they are: the header that says that records follow.
     plain_left: usize,
     /// Whether the last record was written, so that everything is sent as it is.
@@ -62,7 +62,7 @@ impl RecordWriter {
     ///
     /// # Errors
     /// The connection's; `WouldBlock` while many accepted bytes still wait for the kernel.
-    pub fn send(&mut self, inner: &mut Stream, spans: &[Span], wait: Wait) -> io::Result<usize> {
+    pub fn send(&mut self, inner: &mut BaseStream, spans: &[Span], wait: Wait) -> io::Result<usize> {
         if self.output.waiting().len() >= AHEAD_BYTES_MAX {
             let flushed = self.flush(inner, wait);
             if self.output.waiting().len() >= AHEAD_BYTES_MAX {
@@ -97,7 +97,7 @@ impl RecordWriter {
     ///
     /// # Errors
     /// The connection's; `WouldBlock` if some of them are left.
-    pub fn flush(&mut self, inner: &mut Stream, wait: Wait) -> io::Result<()> {
+    pub fn flush(&mut self, inner: &mut BaseStream, wait: Wait) -> io::Result<()> {
         while !self.output.is_empty() {
             let sent = inner.send(&[Span::of_const(self.output.waiting())], wait)?;
             self.output.sent(sent);
@@ -110,7 +110,7 @@ impl RecordWriter {
     }
 
     /// Appends the first `length` bytes of the stage as one record.
-    fn write(&mut self, inner: &Stream, length: usize) {
+    fn write(&mut self, inner: &BaseStream, length: usize) {
         if self.watch.meter.sends(inner, length)
             && let Some(rate) = self.watch.meter.rate()
         {

@@ -15,8 +15,6 @@ use weft_sys::lock::MutexExt;
 use super::verify::{SignedByCluster, covers, names};
 use super::{CertificateFault, TlsFault};
 
-/// The variables that set it, as error messages name them.
-pub const VARIABLES: &str = "WEFT_TLS_CA, WEFT_TLS_CERT and WEFT_TLS_KEY";
 /// The application protocol both ends agree on (ALPN), so that a certificate of this cluster is useless for other
 /// protocols.
 const PROTOCOL: &[u8] = b"weft/1";

@@ -5,7 +5,8 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-use super::VARIABLES;
+/// The variables that configure TLS, as error messages name them.
+pub const VARIABLES: &str = "WEFT_TLS_CA, WEFT_TLS_CERT and WEFT_TLS_KEY";
 
 const ALERT: &str = "it ended TLS with the alert";
 

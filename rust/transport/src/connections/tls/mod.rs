@@ -22,7 +22,7 @@ mod records;
 pub(crate) mod verify;
 
 pub use authority::{Authority, Issued};
-pub use config::{Tls, TlsConfigError, TlsPart, VARIABLES};
+pub use config::{Tls, TlsConfigError, TlsPart};
 pub use derived::{COORDINATOR_NAME, Derived, Encryption};
 pub(crate) use encrypted_stream::TlsStream;
-pub use fault::{CertificateFault, TlsFault};
+pub use fault::{CertificateFault, TlsFault, VARIABLES};

@@ -19,12 +19,14 @@ use weft_wire::{
 };
 
 use super::Counters;
+use super::answer::Answer;
 use super::deadlines::{CLOSING_DEADLINE, frame_deadline};
 use super::gpu_payload::Incoming;
 use super::incoming_writes::Landed;
 use super::outgoing::{Outgoing, stage, unsent};
-use super::requests::{Answer, Intake, Session};
+use super::requests::{Intake, Session};
 use super::server_state::Shared;
+use crate::connections::base_stream::BaseStream;
 use crate::connections::compression::LinkWatch;
 use crate::connections::damage::is_damage;
 use crate::connections::stream::Stream;
@@ -112,7 +114,7 @@ impl Connection {
     /// A connection whose peer has until `deadline` to prove the secret.
     pub fn new(stream: Stream, event_loop: usize, token: u64, deadline: Instant) -> Self {
         let mut session = Session::new(event_loop, token);
-        session.is_encrypted = stream.is_encrypted();
+        session.is_encrypted = stream.base.is_encrypted();
         Self {
             stream,
             session,
@@ -254,7 +256,7 @@ impl Connection {
                     Ok(_) if self.session.must_reconnect(shared) => return Err(io::ErrorKind::ConnectionAborted.into()),
                     Ok(header) if self.begins_tls(&header) => {
                         let arrived = &self.input[self.start + HEADER_BYTES..self.end];
-                        self.stream.accept_encryption(&self.session.keys(shared, &header), arrived);
+                        self.stream.base.accept_encryption(&self.session.keys(shared, &header), arrived);
                         (self.start, self.end, self.has_all, self.session.is_encrypted) = (0, 0, false, true);
                     }
                     Ok(mut header) => {
@@ -331,7 +333,7 @@ impl Connection {
                 }
                 self.answer(shared, header.request, answer);
                 if header.kind == Kind::Hello && self.session.has(FEATURE_COMPRESSION) {
-                    self.watch = LinkWatch::new(&self.stream, shared.identity.compression);
+                    self.watch = LinkWatch::new(&self.stream.base, shared.identity.compression);
                 }
                 Ok(true)
             }
@@ -384,7 +386,7 @@ impl Connection {
             return None;
         }
         let name = ClientHello::decode(body).ok()?.name;
-        let fault = self.stream.check_name(&name).err()?;
+        let fault = self.stream.base.check_name(&name).err()?;
         Some(Refusal::new(Code::CertificateRefused, format!("{name} {fault}")))
     }
 
@@ -445,7 +447,7 @@ impl Connection {
                     return Ok(true);
                 }
                 Phase::Land { landing, .. } if has_records => {
-                    let landed = self.stream.receive_in_place(|content| landing.take(content))?;
+                    let landed = self.stream.base.receive_in_place(|content| landing.take(content))?;
                     self.has_all = self.stream.is_drained();
                     self.landed(shared, landed);
                     return Ok(true);
@@ -510,7 +512,7 @@ impl Connection {
         if self.watch.is_none() {
             self.watch = stream.end_records();
         }
-        if let Some(watch) = self.watch.take_if(|watch| watch.starts(stream, bytes)) {
+        if let Some(watch) = self.watch.take_if(|watch| watch.starts(&stream.base, bytes)) {
             header.flags = header.flags.with(Flags::COMPRESSED);
             stream.send_records(HEADER_BYTES, watch);
         }
@@ -568,13 +570,13 @@ impl Connection {
                     self.outgoing = None;
                     if let Phase::Closing = self.phase {
                         // Closing with unread bytes would reset the connection, and the refusal could be lost.
-                        self.stream.shutdown(Shutdown::Write)?;
+                        self.stream.base.shutdown(Shutdown::Write)?;
                         self.deadline = Some(clock::now() + CLOSING_DEADLINE);
                     } else if self.session.is_known() {
                         self.deadline = None;
                         // The reply that ends the handshake is the last frame without a checksum.
-                        if self.session.has(FEATURE_CHECKSUMS) && matches!(self.stream, Stream::Plain(_)) {
-                            self.stream.add_checksums();
+                        if self.session.has(FEATURE_CHECKSUMS) && matches!(self.stream.base, BaseStream::Plain(_)) {
+                            self.stream.base.add_checksums();
                         }
                     }
                 } else {
@@ -601,7 +603,7 @@ impl Connection {
 
     /// Discards what a rejected peer still sends, until it closes.
     fn drain(&mut self) -> io::Result<bool> {
-        match self.stream.discard(Span::of(&mut self.input)) {
+        match self.stream.base.discard(Span::of(&mut self.input)) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(_) => Ok(true),
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Ok(false),
@@ -615,11 +617,11 @@ impl Connection {
         Counters::add(&shared.counters.tls_refused, 1);
         if !matches!(fault, TlsFault::PeerIsPlain(_)) {
             self.phase = Phase::Closing;
-            self.stream.shutdown(Shutdown::Write)?;
+            self.stream.base.shutdown(Shutdown::Write)?;
             self.deadline = Some(clock::now() + CLOSING_DEADLINE);
             return Ok(true);
         }
-        let said = self.stream.become_plain();
+        let said = self.stream.base.become_plain();
         let head = said.first_chunk::<HEADER_BYTES>().and_then(|head| Header::decode(head).ok());
         let refusal = match &head {
             Some(_) => Refusal::new(

@@ -22,6 +22,7 @@ use super::Counters;
 use super::connection::{Connection, Turn};
 use super::server_state::Shared;
 use crate::Spin;
+use crate::connections::base_stream::BaseStream;
 use crate::connections::stream::Stream;
 
 /// Tokens of descriptors that are not connections.
@@ -297,7 +298,7 @@ impl EventLoop {
             self.make_room_for_unproved();
             let token = self.token_next;
             self.token_next += 1;
-            let stream = match Stream::accept(stream, self.shared.identity.tls.as_deref()) {
+            let stream = match BaseStream::accept(stream, self.shared.identity.tls.as_deref()).map(Stream::new) {
                 Ok(stream) if self.poller.add(&stream, token, Interest::READ).is_ok() => stream,
                 _ => {
                     self.mailbox.connections.fetch_sub(1, Ordering::Relaxed);

@@ -37,7 +37,7 @@ impl Shared {
             decode_opening(opening).map_err(|cause| Refusal::new(Code::GrantForged, cause.to_string()))?;
         let (grant, extent) = self.extent_of(index, incarnation, grant)?;
         if grant.rights.can_write() {
-            extent.detached_readers.leave(&extent)?;
+            extent.leave_detached_readers()?;
             extent.set_writer(writer, epoch)?;
         }
         Ok(Granted {

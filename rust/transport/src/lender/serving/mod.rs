@@ -4,6 +4,7 @@
 //! is checked where the memory is, against handle, range, rights, time and generation. If it fails, it is refused with
 //! an explanation and counted, and other connections are not affected.
 
+mod answer;
 mod connection;
 mod counters;
 mod deadlines;
@@ -22,10 +23,10 @@ mod server_state;
 mod unencrypted_peers;
 mod without_rdma;
 
+pub(crate) use answer::Answer;
 pub use counters::Counters;
 pub use grants::Granted;
 pub use inbox::{Inbox, Message, MessageSink, Ticket};
-pub(crate) use requests::Answer;
 pub use server::Server;
 pub use server_config::ServerConfig;
 pub use without_rdma::RESERVED_TOPICS;

@@ -9,8 +9,8 @@ use weft_sys::memory::{Span, Spans};
 use weft_sys::socket;
 use weft_wire::{Code, HEADER_BYTES, Refusal};
 
+use super::answer::Answer;
 use super::gpu_payload::GpuAnswer;
-use super::requests::Answer;
 use crate::cache::pages::Block;
 use crate::{Extent, parts};
 
