@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use weft_pager::BlockingReader;
+use weft_page_io::BlockingReader;
 use weft_paging::directory::PageDirectory;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 
-use weft_pager::{FaultLoop, LocalBudget, LoopOptions, Options, PagerError, fitting_limit, spawn};
+use weft_page_io::spawn;
+use weft_pager::{FaultLoop, LocalBudget, LoopOptions, Options, PagerError, fitting_limit};
 use weft_paging::faults::Limits;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::PAGE_BYTES;

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use weft_pager::page_source::{PageReply, RUN_PAGES_MAX};
-use weft_pager::{FetchError, checksum};
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PageReply, RUN_PAGES_MAX};
+use weft_pager::checksum;
 use weft_paging::faults::{Event, Fault, Memory, Need, Read};
 use weft_paging::inflight::Slot;
 use weft_paging::readahead::{Advice, DenseReadahead, Prefetcher, Run, Touch};

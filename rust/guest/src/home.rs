@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_pager::page_source::PageChannel;
+use weft_page_io::page_source::PageChannel;
 use weft_pager::{Pager, PagerError};
 
 /// Keeps the pages that are not in the guest's memory.

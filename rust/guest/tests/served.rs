@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use rustix::fs::{MemfdFlags, ftruncate, memfd_create};
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap, mmap_anonymous};
 use weft_guest::{Content, Guest, Home, LOCAL_BYTES_MIN, Part};
-use weft_pager::page_source::{Completion, PageChannel, PageRead, PageReply};
-use weft_pager::{PagerError, Reactor};
+use weft_page_io::Reactor;
+use weft_page_io::page_source::{Completion, PageChannel, PageRead, PageReply};
+use weft_pager::PagerError;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::uffd::{Features, Uffd};
 

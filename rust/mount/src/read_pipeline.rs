@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use weft_pager::page_source::Completion;
-use weft_pager::{BlockingReader, FetchError};
+use weft_page_io::page_source::Completion;
+use weft_page_io::{BlockingReader, FetchError};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 
-use weft_pager::page_source::{PageSink, PageSource};
+use weft_page_io::page_source::{PageSink, PageSource};
 
 use crate::read_pipeline::ReadPipeline;
 use crate::region_pages::{RegionFileCounts, RegionPages};

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use weft_pager::page_source::{PageRead, PageSink, PageSource};
-use weft_pager::{BlockingReader, FetchError};
+use weft_page_io::page_source::{PageRead, PageSink, PageSource};
+use weft_page_io::{BlockingReader, FetchError};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::{clock, outage};

@@ -5,7 +5,7 @@ use std::io;
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict;
 use weft_engine::Failure;
-use weft_pager::FetchError;
+use weft_page_io::FetchError;
 use weft_pager::PagerError;
 use weft_transport::TransportError;
 use weft_wire::{Code, Refusal};

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 use weft_engine::IpcUpgrade;
-use weft_pager::page_source::{PageRead, PageSink, PageSource};
-use weft_pager::{BlockingReader, FetchError, RefusingLenders};
+use weft_page_io::page_source::{PageRead, PageSink, PageSource};
+use weft_page_io::{BlockingReader, FetchError, RefusingLenders};
 use weft_sys::clock::{self, now_ms};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use weft_pager::EvictionMethod;
+use weft_page_removal::EvictionMethod;
 use weft_sys::memory::{Mapping, PAGE_BYTES};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::protection::Backing;

@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict};
 use pyo3::{PyTraverseError, PyVisit};
 use weft_engine::{Endpoint as Engine, IpcUpgrade};
-use weft_pager::page_source::PageSource;
+use weft_page_io::page_source::PageSource;
 use weft_pager::{
     LocalBudget, NotInherited, Options, Pager, PlaceSink, PrivateSink, PrivateSource, Readahead, RegionMode,
 };

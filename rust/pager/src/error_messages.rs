@@ -4,30 +4,11 @@
 use std::fmt;
 use std::io;
 
+use weft_page_io::FetchError;
+
 /// The remedy for all that needs a userfaultfd.
 pub(crate) const ALLOW_USERFAULTFD: &str =
     "enable userfaultfd, in a container with `--device /dev/userfaultfd` (see `weft doctor`)";
-
-/// Why a home node did not return or accept bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FetchError {
-    /// The node that was asked.
-    pub node: String,
-    /// A stable code for programs, from the list that all native errors share ("timed_out", "extent_lost", …).
-    pub code: &'static str,
-    /// What happened, worded as the end of a sentence.
-    pub detail: String,
-    /// Whether a later retry may succeed.
-    pub temporary: bool,
-}
-
-impl fmt::Display for FetchError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "node {}: {} ({})", self.node, self.detail, self.code)
-    }
-}
-
-impl std::error::Error for FetchError {}
 
 /// A page that could not be had from its home node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -176,6 +157,10 @@ impl PagerError {
         }
     }
 
+    pub(crate) fn no_thread(error: io::Error) -> Self {
+        Self::System { what: "start a pager thread", error }
+    }
+
     pub(crate) fn system(what: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::System { what, error }
     }
@@ -212,27 +197,6 @@ impl std::error::Error for PagerError {
             Self::NotFlushed { errors, .. } => Some(&errors[0]),
             Self::System { error, .. } => Some(error),
             _ => None,
-        }
-    }
-}
-
-impl FetchError {
-    /// A read has not ended by its deadline, although its channel should have ended it.
-    pub(crate) fn overdue(node: &str) -> Self {
-        Self { node: node.to_owned(), code: "timed_out", detail: "the request timed out".to_owned(), temporary: true }
-    }
-
-    /// The kernel did not take a page that has arrived.
-    pub(crate) fn not_installed(error: &io::Error) -> Self {
-        Self {
-            node: "here".to_owned(),
-            code: if error.raw_os_error() == Some(rustix::io::Errno::NOMEM.raw_os_error()) {
-                "no_memory"
-            } else {
-                "internal"
-            },
-            detail: format!("the page could not be installed ({error})"),
-            temporary: true,
         }
     }
 }

@@ -5,7 +5,7 @@
 //! [`Pager::region`] maps the window of a region; [`Pager::claim`] serves memory that the caller has already mapped,
 //! with a page directory.
 //!
-//! Where to start reading: [`page_source`] has the traits through which the pager reaches other nodes. `engine` has the
+//! Where to start reading: [`weft_page_io::page_source`] has the traits through which the pager reaches other nodes. `engine` has the
 //! event loop that resolves faults, and `window` keeps the result correct while the program moves, drops and unmaps its
 //! memory. The files at the top level import no folder, and `tests/house/imports.toml` gives the order of the folders.
 //!
@@ -17,43 +17,32 @@
 #![deny(unsafe_code)]
 
 mod announcer;
-mod blocking_reader;
 mod calls;
 mod compressed;
 mod counters;
-mod dialers;
 mod engine;
 mod error_messages;
+mod event_collector;
 mod eviction;
-mod eviction_method;
 mod faults;
 mod flushing;
 mod lost_pages;
 mod mapped_lender_memory;
 mod not_inherited;
 mod options;
-mod own_events;
 mod page_hash;
 mod page_operations;
-pub mod page_source;
 mod private_pages;
-mod reactor;
-mod refusing_lenders;
+mod refusals;
 mod residency;
 mod setup;
 mod split_reads;
-mod threads;
 mod window;
 
-pub use blocking_reader::BlockingReader;
 pub use calls::pager::{Compressed, Pager};
-pub use compressed::codec::{Compressor, decompress};
-pub use compressed::size_classes::SizeClasses;
 pub use counters::{Counter, Counters};
-pub use engine::cpu_follower::CpuFollower;
 pub use engine::fault_loop::{FaultLoop, LoopOptions, Served};
-pub use error_messages::{FetchError, PageUnavailable, PagerError};
-pub use eviction_method::EvictionMethod;
+pub use error_messages::{PageUnavailable, PagerError};
 pub use flushing::writes_past_memory::PlaceSink;
 pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
 pub use not_inherited::NotInherited;
@@ -63,9 +52,4 @@ pub use page_operations::{Installer, SameProcess};
 pub use private_pages::source::PrivateSource;
 pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;
-pub use reactor::{Dialing, Reactor, Watch};
-pub use refusing_lenders::RefusingLenders;
-pub use residency::copying_out::Copier;
-pub use residency::removal;
 pub use residency::share_of_free_memory::fitting_limit;
-pub use threads::spawn;

@@ -13,11 +13,11 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use weft_page_io::FetchError;
 use weft_paging::PAGE_BYTES;
 use weft_sys::lock::MutexExt;
 use weft_sys::lost_memory::EmptyFile;
 
-use crate::FetchError;
 use crate::announcer::Announcer;
 use crate::error_messages::PageUnavailable;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::FetchError;
-use crate::page_source::{PageChannel, PageSource, Refusing};
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PageChannel, PageSource, Refusing};
 
 /// The page source of a window that a forked child must not read: a touch ends with an explanation, not with stale
 /// bytes.

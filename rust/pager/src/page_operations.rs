@@ -99,12 +99,3 @@ impl Installer for SameProcess {
         self.uffd.shift(into.base() as u64, address, into.len())
     }
 }
-
-/// The span at an address of the window.
-#[expect(unsafe_code, reason = "the one place where an address of a window becomes memory")]
-pub(crate) fn span_at(address: u64, len: u64) -> Span {
-    // SAFETY: the address belongs to the window. Either the pager mapped it or the caller of `claim` vouched for it,
-    // and it is not released while an operation is inside the gate. A program that unmaps parts of a window during a
-    // call breaks its own memory, as it would by touching them.
-    unsafe { Span::from_raw(address as *mut u8, len as usize) }
-}

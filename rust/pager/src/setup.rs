@@ -1,11 +1,11 @@
 //! Checks what a window needs of the kernel and of its options, and opens its userfaultfd.
 
+use weft_page_removal::EvictionMethod;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 use weft_sys::reclaim;
 use weft_sys::uffd::{Features, Uffd};
 
 use crate::error_messages::PagerError;
-use crate::eviction_method::EvictionMethod;
 use crate::options::{Options, RegionMode};
 
 /// Refuses options that contradict each other, and a kernel whose pages are too large.

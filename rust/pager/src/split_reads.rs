@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::FetchError;
-use crate::page_source::{Completion, PAGE, PageRead, PageReply};
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{Completion, PAGE, PageRead, PageReply};
 
 struct Whole {
     result: Result<PageReply, FetchError>,

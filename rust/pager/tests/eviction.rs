@@ -9,14 +9,15 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use common::{Home, PAGE, Source, available, await_that, options, page_of, soon, touch, window, write_byte};
-use weft_pager::FetchError;
-use weft_pager::page_source::PageSink;
+use weft_page_io::FetchError;
+use weft_page_io::page_source::PageSink;
 use weft_pager::{LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PagerError, RegionMode};
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::socket;
 use weft_sys::uffd::{Features, Uffd};
+
+use common::{Home, PAGE, Source, available, await_that, options, page_of, soon, touch, window, write_byte};
 
 const PAGES: u64 = 8192;
 const LOCAL_PAGES: u64 = LOCAL_BYTES_MIN / PAGE as u64;

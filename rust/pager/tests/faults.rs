@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use common::*;
-use weft_pager::page_source::{PageChannel, PageSource};
+use weft_page_io::page_source::{PageChannel, PageSource};
 use weft_pager::{Options, Pager, PagerError, Readahead, RegionMode};
 use weft_paging::directory::{Owner, PageDirectory};
 use weft_paging::touch_order;
 use weft_sys::memory::Mapping;
+
+use common::*;
 
 #[test]
 fn touched_page_is_fetched_from_its_home() {

@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use common::pinned::Pinned;
-use common::*;
 use proptest::prelude::*;
-use weft_pager::FetchError;
-use weft_pager::page_source::PageSink;
+use weft_page_io::FetchError;
+use weft_page_io::page_source::PageSink;
 use weft_pager::{Pager, PagerError, RegionMode};
 use weft_sys::memory::Span;
+
+use common::pinned::Pinned;
+use common::*;
 
 fn look_at(pager: &Pager, pages: std::ops::Range<u64>) {
     for page in pages {

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use common::*;
-use weft_pager::FetchError;
+use weft_page_io::FetchError;
 use weft_pager::{Options, Pager, PagerError, Readahead, RegionMode};
 use weft_paging::directory::{Owner, PageDirectory};
 use weft_sys::memory::Mapping;
+
+use common::*;
 
 const DEADLINE: Duration = Duration::from_millis(300);
 

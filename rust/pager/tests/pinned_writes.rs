@@ -10,13 +10,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use common::pinned::Pinned;
-use common::{Home, PAGE, await_that, options, window};
-use weft_pager::{EvictionMethod, Pager, RegionMode};
+use weft_page_removal::EvictionMethod;
+use weft_pager::{Pager, RegionMode};
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::reclaim::protection_keeps_pins;
 use weft_sys::skipped_tests::{or_skip, with_features};
 use weft_sys::uffd::{Features, Message, Uffd};
+
+use common::pinned::Pinned;
+use common::{Home, PAGE, await_that, options, window};
 
 /// The pages that are written and evicted, in pieces of which each read fills one.
 const PAGES: usize = 256;

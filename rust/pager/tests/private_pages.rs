@@ -6,14 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use common::{Home, PAGE, STRETCH_PAGES, Sink, Source, available, await_that, options, page_of, soon, touch};
-use weft_pager::page_source::{Completion, PageChannel, PageRead, PageSink, PageSource};
-use weft_pager::{BlockingReader, Reactor};
+use weft_page_io::page_source::{Completion, PageChannel, PageRead, PageSink, PageSource};
+use weft_page_io::{BlockingReader, Reactor};
 use weft_pager::{
     LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, PrivateSink, PrivateSource, Readahead, RegionMode,
 };
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
+
+use common::{Home, PAGE, STRETCH_PAGES, Sink, Source, available, await_that, options, page_of, soon, touch};
 
 const PAGES: u64 = 32768;
 /// What may be here, with what may be on its way.

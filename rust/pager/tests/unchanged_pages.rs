@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use common::{Home, PAGE, Sink, Source, available, await_that, options, page_of, soon, touch, window};
-use weft_pager::FetchError;
-use weft_pager::page_source::PageSink;
+use weft_page_io::FetchError;
+use weft_page_io::page_source::PageSink;
 use weft_pager::{LOCAL_BYTES_MIN, LocalBudget, Options, Pager, RegionMode};
 use weft_sys::memory::Span;
+
+use common::{Home, PAGE, Sink, Source, available, await_that, options, page_of, soon, touch, window};
 
 const PAGES: u64 = 8192;
 

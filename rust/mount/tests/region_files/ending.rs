@@ -4,8 +4,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use weft_mount::RegionFile;
-use weft_pager::page_source::{Completion, PageChannel, PageRead, PageSink, PageSource};
-use weft_pager::{FetchError, Reactor};
+use weft_page_io::page_source::{Completion, PageChannel, PageRead, PageSink, PageSource};
+use weft_page_io::{FetchError, Reactor};
 use weft_sys::memory::{PAGE_BYTES, Span};
 
 /// A third of the time for which a write is repeated.

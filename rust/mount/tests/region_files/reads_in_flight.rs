@@ -5,8 +5,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use weft_mount::RegionFile;
-use weft_pager::Reactor;
-use weft_pager::page_source::{Completion, PageChannel, PageRead, PageReply, PageSource};
+use weft_page_io::Reactor;
+use weft_page_io::page_source::{Completion, PageChannel, PageRead, PageReply, PageSource};
 
 const PAGE: usize = 4096;
 const READS: usize = 64;

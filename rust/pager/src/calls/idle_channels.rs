@@ -3,14 +3,12 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use weft_page_io::page_source::{PAGE, PageSource, RUN_PAGES_MAX};
+use weft_page_io::{BlockingReader, FetchError};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 
-use crate::FetchError;
-use crate::blocking_reader::BlockingReader;
 use crate::error_messages::PagerError;
-use crate::page_source::PAGE;
-use crate::page_source::{PageSource, RUN_PAGES_MAX};
 use crate::window::window_state::WindowState;
 
 /// How many idle lanes are kept open. More concurrent callers open their own and close them afterwards.

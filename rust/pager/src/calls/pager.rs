@@ -7,6 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use weft_page_io::page_source::{PAGE, PageSink, PageSource};
+use weft_page_io::spawn;
+use weft_page_removal::{EvictionMethod, span_at};
 use weft_paging::PAGE_BYTES;
 use weft_paging::directory::PageDirectory;
 use weft_paging::residency::blocks_of;
@@ -24,15 +27,10 @@ use crate::compressed::tier::Tier;
 use crate::counters::Counters;
 use crate::error_messages::PagerError;
 use crate::eviction::evictor::{Evictor, SharedSink};
-use crate::eviction_method::EvictionMethod;
 use crate::faults::inline_faults::InlineFaults;
 use crate::faults::window_faults::WindowFaults;
 use crate::mapped_lender_memory::{SharedPart, SharedParts};
 use crate::options::{LocalBudget, Options, RegionMode, SERVERS};
-use crate::page_operations::span_at;
-use crate::page_source::PAGE;
-use crate::page_source::{PageSink, PageSource};
-use crate::threads::spawn;
 use crate::window::backend::Backend;
 use crate::window::window_state::{Origin, WindowState};
 
@@ -220,15 +218,16 @@ impl Pager {
         if let Backend::Userfaultfd { uffd, .. } = self.target.backend() {
             threads.push(self.target.keeper().start(uffd)?);
         }
-        self.target.dialers().start(threads)?;
+        self.target.dialers().start(threads).map_err(PagerError::no_thread)?;
         if self.target.causes_events() {
-            let thread = self.target.collector().start(Arc::clone(self.target.uffd()))?;
+            let thread =
+                self.target.collector().start(Arc::clone(self.target.uffd())).map_err(PagerError::no_thread)?;
             *self.collecting.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(thread);
         }
         for index in 0..options.threads {
             let engine = WindowFaults::new_loop(&self.target, Some(index), options);
             let engine = engine.map_err(PagerError::system("create a fault loop"))?;
-            threads.push(spawn(&format!("weft-fault-{index}"), move || engine.serve())?);
+            threads.push(spawn(&format!("weft-fault-{index}"), move || engine.serve()).map_err(PagerError::no_thread)?);
         }
         if self.target.local().is_some() {
             Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink)).start(threads)?;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_page_io::page_source::{PageRead, RUN_PAGES_MAX};
 use weft_paging::PAGE_BYTES;
 use weft_paging::directory::Owner;
 use weft_paging::inflight::Slot;
@@ -14,7 +15,6 @@ use weft_paging::readahead::Run;
 use crate::calls::idle_channels::{DEPTH, Lane, unavailable};
 use crate::calls::pager::Pager;
 use crate::error_messages::PagerError;
-use crate::page_source::{PageRead, RUN_PAGES_MAX};
 use crate::window::backend::Backend;
 use crate::window::restoring::Restorer;
 use crate::window::window_state::{Origin, WindowState};

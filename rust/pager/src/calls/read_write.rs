@@ -9,6 +9,8 @@
 
 use std::time::Instant;
 
+use weft_page_io::page_source::PAGE;
+use weft_page_removal::span_at;
 use weft_paging::PAGE_BYTES;
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
@@ -18,8 +20,6 @@ use crate::calls::pager::Pager;
 use crate::calls::prefetch::SECTION_PAGES;
 use crate::error_messages::PagerError;
 use crate::options::RegionMode;
-use crate::page_operations::span_at;
-use crate::page_source::PAGE;
 
 impl Pager {
     /// Copies the region's bytes from `offset` on into `into`, fetching missing pages.

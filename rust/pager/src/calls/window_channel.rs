@@ -5,19 +5,18 @@
 
 use std::sync::Arc;
 
+use weft_page_io::codec::{COMPRESSED_BYTES_MAX, decompress_own};
+use weft_page_io::page_source::{Completion, PAGE, PageChannel, PageRead, Refusing};
+use weft_page_io::{FetchError, Reactor};
 use weft_paging::PAGE_BYTES;
 use weft_paging::inflight::low_bits;
+use weft_paging::page_bits::{bits_of, runs_of};
 use weft_paging::readahead::Run;
 use weft_sys::memory::Span;
 
-use crate::FetchError;
 use crate::calls::pager::Pager;
-use crate::compressed::codec::{COMPRESSED_BYTES_MAX, decompress_own};
 use crate::error_messages::PagerError;
-use crate::page_source::{Completion, PAGE, PageChannel, PageRead, Refusing};
-use crate::reactor::Reactor;
 use crate::split_reads::SplitReads;
-use weft_paging::page_bits::{bits_of, runs_of};
 
 struct WindowChannel {
     pager: Arc<Pager>,

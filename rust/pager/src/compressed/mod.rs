@@ -21,10 +21,7 @@
 //! * What if no lender takes pages? The tier grows beyond the size that it should have, until little plain memory is left.
 //!   After that, pages stay in the window, which exceeds its budget.
 
-mod bit_packing;
-pub(crate) mod codec;
 mod incompressible;
 mod records;
 mod refaults;
-pub(crate) mod size_classes;
 pub(crate) mod tier;

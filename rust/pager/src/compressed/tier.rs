@@ -9,12 +9,12 @@ use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 use weft_paging::tier_admission::{Admission, Candidate};
 use weft_paging::tier_size::TierSize;
 
-use crate::compressed::codec::CopyRoom;
 use crate::compressed::incompressible::Incompressible;
 use crate::compressed::records::{Entry, Record, Records};
 use crate::compressed::refaults::Refaults;
-use crate::compressed::size_classes::SizeClasses;
 use crate::residency::free_room::Budget;
+use weft_page_io::codec::CopyRoom;
+use weft_page_io::size_classes::SizeClasses;
 use weft_paging::page_bits::{bits_of, first_of};
 
 /// What the tables take for each compressed page, roughly.

@@ -13,19 +13,14 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_page_io::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply};
+use weft_page_io::{CpuFollower, Dialers, Dialing, FetchError, Reactor, Watch};
 use weft_paging::faults::{Fault, FaultTable, Limits, Memory, Read};
 use weft_sys::clock;
 use weft_sys::cpu::Cpus;
 use weft_sys::memory::Mapping;
 use weft_sys::readiness::{Interest, Waker};
 use weft_sys::spin::Spin;
-
-use crate::FetchError;
-use crate::dialers::Dialers;
-use crate::engine::cpu_follower::CpuFollower;
-use crate::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply};
-use crate::reactor::Dialing;
-use crate::reactor::{Reactor, Watch};
 
 /// How long without a fault the loop stays on the CPU of the thread that it served.
 const FOLLOWED_MAX: Duration = Duration::from_millis(20);

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_page_io::codec::Compressor;
+use weft_page_io::page_source::PAGE;
 use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::{bits_of, first_of, runs_of};
 use weft_sys::clock;
 
-use crate::compressed::codec::Compressor;
 use crate::eviction::workers::Job;
 use crate::options::RegionMode;
-use crate::page_source::PAGE;
 use crate::residency::pages_in_transit::Staging;
 use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::WindowState;
-use weft_paging::page_bits::{bits_of, first_of, runs_of};
 
 /// The compressed pages of one block, before they enter the tier.
 #[derive(Default)]

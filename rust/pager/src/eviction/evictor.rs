@@ -26,8 +26,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use weft_page_io::page_source::PageSink;
+use weft_page_io::spawn;
+use weft_page_removal::span_at;
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
+use weft_paging::page_bits::{bits_between, bridged, runs_of};
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
 use weft_sys::{clock, cpu};
@@ -39,15 +43,11 @@ use crate::eviction::pace::{AIM, Pace};
 use crate::eviction::workers::Workers;
 use crate::eviction::write_job::Write;
 use crate::options::RegionMode;
-use crate::page_operations::span_at;
-use crate::page_source::PageSink;
-use crate::refusing_lenders::Refusals;
+use crate::refusals::Refusals;
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
-use crate::threads::spawn;
 use crate::window::local_memory::{Exempt, LocalMemory};
 use crate::window::window_state::WindowState;
 use crate::window::write_back::Outgoing;
-use weft_paging::page_bits::{bits_between, bridged, runs_of};
 
 /// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot leave.
 pub(crate) type SharedSink = Arc<Mutex<Option<Box<dyn PageSink>>>>;
@@ -112,7 +112,7 @@ impl Evictor {
                 threads.push(self.compressors.add_thread("weft-compress")?);
             }
         }
-        threads.push(spawn("weft-evictor", move || self.serve())?);
+        threads.push(spawn("weft-evictor", move || self.serve()).map_err(PagerError::no_thread)?);
         Ok(())
     }
 

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use weft_page_io::page_source::RUN_PAGES_MAX;
 use weft_paging::PAGE_BYTES;
 use weft_sys::memory_left_for_others;
 
-use crate::page_source::RUN_PAGES_MAX;
 use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::WindowState;
 

@@ -12,7 +12,9 @@ use std::cell::LazyCell;
 use std::io;
 use std::sync::Arc;
 
+use weft_page_io::page_source::PageSink;
 use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::first_of;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
@@ -22,10 +24,8 @@ use crate::eviction::entering::{Compression, Staged};
 use crate::eviction::evictor::{BATCHES_MAX, Evictor, Victims};
 use crate::eviction::pace::AIM;
 use crate::eviction::taking_out::Victim;
-use crate::page_source::PageSink;
 use crate::residency::pages_in_transit::{STAGED_BLOCKS, Staging};
 use crate::window::local_memory::LocalMemory;
-use weft_paging::page_bits::first_of;
 
 /// Blocks looked at for one batch, so that blocks that cannot leave do not keep the sink from a flush.
 const BLOCKS_MAX: usize = 4 * STAGED_BLOCKS;

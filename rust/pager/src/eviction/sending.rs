@@ -2,22 +2,21 @@
 
 use std::time::Duration;
 
+use weft_page_io::FetchError;
+use weft_page_io::page_source::PageSink;
 use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::{first_of, runs_of};
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 use weft_sys::clock;
 use weft_sys::memory::Span;
 
-use crate::FetchError;
 use crate::eviction::entering::Staged;
+use crate::eviction::evictor::Evictor;
+use crate::eviction::write_job::Write;
 use crate::options::RegionMode;
-use crate::page_source::PageSink;
 use crate::residency::pages_in_transit::Staging;
 use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::pages_of;
-use weft_paging::page_bits::{first_of, runs_of};
-
-use crate::eviction::evictor::Evictor;
-use crate::eviction::write_job::Write;
 
 impl Evictor {
     /// Begins to write the modified pages of these blocks, `in_background` if the caller has other work. The sink is taken

@@ -3,21 +3,19 @@
 use std::cell::LazyCell;
 use std::io;
 
+use weft_page_removal::{EvictionMethod, Pages, Source, Taken};
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
+use weft_paging::page_bits::{bits_between, bits_of, first_of, runs_of};
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::uffd::{Halt, Why};
 
 use crate::eviction::entering::Staged;
-use crate::eviction_method::EvictionMethod;
+use crate::eviction::evictor::{Evictor, mapped};
 use crate::residency::pages_in_transit::Staging;
 use crate::residency::protected_pages::ProtectedPages;
-use crate::residency::removal::{Pages, Source, Taken};
 use crate::window::backend::Backend;
 use crate::window::local_memory::LocalMemory;
-use weft_paging::page_bits::{bits_between, bits_of, first_of, runs_of};
-
-use crate::eviction::evictor::{Evictor, mapped};
 
 /// Pages of a block that may leave.
 pub(super) struct Victim {

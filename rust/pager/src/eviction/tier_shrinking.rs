@@ -5,15 +5,15 @@ use std::ops::Range;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use weft_page_io::BlockingReader;
+use weft_page_io::page_source::{PageChannel, PageRead, PageSink, Repacked};
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
-use crate::blocking_reader::BlockingReader;
 use crate::compressed::tier::Tier;
 use crate::eviction::evictor::Evictor;
-use crate::page_source::{PageChannel, PageRead, PageSink, Repacked};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 use crate::window::local_memory::LocalMemory;
 use crate::window::write_back::{Outgoing, WRITTEN_PAGES_MAX};

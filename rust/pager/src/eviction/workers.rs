@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use weft_page_io::spawn;
 use weft_sys::lock::MutexExt;
 
 use crate::error_messages::PagerError;
-use crate::threads::spawn;
 
 /// Work that owns what it needs, and keeps its result. It must end by itself, and never touch the window.
 pub(super) trait Job: Send + 'static {
@@ -47,7 +47,7 @@ impl<J: Job> Workers<J> {
     /// The kernel's.
     pub fn add_thread(&self, name: &str) -> Result<JoinHandle<()>, PagerError> {
         let shared = Arc::clone(&self.0);
-        spawn(name, move || shared.work())
+        spawn(name, move || shared.work()).map_err(PagerError::no_thread)
     }
 
     pub fn post(&self, job: J) {

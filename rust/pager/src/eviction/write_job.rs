@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use weft_page_io::FetchError;
+use weft_page_io::page_source::PageSink;
 use weft_sys::clock;
 use weft_sys::memory::Span;
 
-use crate::FetchError;
 use crate::eviction::workers::Job;
-use crate::page_source::PageSink;
 
 /// The write of one batch, which has the sink until it is collected.
 pub(super) struct Write {

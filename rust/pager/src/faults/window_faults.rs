@@ -6,6 +6,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PageReply, RUN_PAGES_MAX, Refusing};
 use weft_paging::directory::Owner;
 use weft_paging::faults::{Event, Fault, LoadSplit, Memory, Need, Read};
 use weft_paging::inflight::{Slot, low_bits};
@@ -14,10 +16,8 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::Waker;
 
-use crate::FetchError;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions, Served};
 use crate::options::Options;
-use crate::page_source::{PageReply, RUN_PAGES_MAX, Refusing};
 use crate::window::arrived_pages::{Content, RunPart};
 use crate::window::restoring::Restorer;
 use crate::window::window_state::{Origin, WindowState};

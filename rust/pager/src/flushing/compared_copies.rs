@@ -5,14 +5,14 @@
 
 use std::ops::Range;
 
+use weft_page_io::page_source::PAGE;
 use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::{bits_of, where_possible};
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::memory::Span;
 
 use crate::page_hash::checksum;
-use crate::page_source::PAGE;
 use crate::window::local_memory::LocalMemory;
-use weft_paging::page_bits::{bits_of, where_possible};
 
 /// The most that is copied for one write: 4 MiB, so that the round trip hardly counts.
 pub(super) const COPIED_BYTES_MAX: u64 = 4 << 20;

@@ -25,28 +25,27 @@
 
 use std::time::{Duration, Instant};
 
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PAGE, PageSink};
+use weft_page_removal::span_at;
 use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::bits_between;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_paging::written_ranges::{RUNS_MAX, RunSet};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
-use crate::FetchError;
 use crate::calls::pager::Pager;
 use crate::error_messages::PagerError;
 use crate::eviction::pace::Pace;
 use crate::flushing::compared_copies::{COPIED_BYTES_MAX, ChangedPages};
 use crate::options::RegionMode;
 use crate::page_hash::checksum_of;
-use crate::page_operations::span_at;
-use crate::page_source::PAGE;
-use crate::page_source::PageSink;
 use crate::window::local_memory::{Exempt, LocalMemory};
 use crate::window::window_state::{WindowState, pages_of};
 use crate::window::write_back::Outgoing;
 use crate::window::write_back::WRITTEN_PAGES_MAX;
-use weft_paging::page_bits::bits_between;
 
 /// Most ranges given to the sink at once. Bounds the list, and how much is sent again when one write fails.
 const WRITES_MAX: usize = 256;

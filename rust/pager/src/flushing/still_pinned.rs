@@ -10,13 +10,13 @@
 use std::io;
 use std::sync::Arc;
 
+use weft_page_io::page_source::PAGE;
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
 
 use crate::calls::pager::Pager;
 use crate::eviction::evictor::Evictor;
-use crate::page_source::PAGE;
 use crate::window::local_memory::Exempt;
 
 impl Pager {

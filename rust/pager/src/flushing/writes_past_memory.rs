@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_page_io::FetchError;
+use weft_page_io::page_source::PageSink;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
-use crate::FetchError;
 use crate::calls::pager::Pager;
-use crate::page_source::PageSink;
 
 /// Stores pages at the home nodes of this window, which must be exclusive and have no other use: those of a private window,
 /// or of a file. The program learns from this window, as from any other, which home nodes refuse pages.

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
+use weft_page_io::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply};
+use weft_page_io::{FetchError, Reactor};
 use weft_paging::inflight::low_bits;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
-use crate::FetchError;
-use crate::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply};
 use crate::private_pages::packed_slots::unpack;
 use crate::private_pages::slots::{Packing, Part};
 use crate::private_pages::space_on_lenders::PrivatePages;
-use crate::reactor::Reactor;
 use crate::split_reads::SplitReads;
 
 /// Splits each read into parts, one for each stretch of the region or of a place.

@@ -8,9 +8,10 @@
 //!
 //! The codecs have no checksum of their own. This one also covers the page's number, and the time in the lender's memory.
 
-use crate::compressed::codec::decompress;
+use weft_page_io::codec::decompress;
+use weft_page_io::page_source::PAGE;
+
 use crate::page_hash::checksum;
-use crate::page_source::PAGE;
 
 const HEADER_BYTES: usize = size_of::<u64>() + size_of::<u32>();
 const LENGTH_BITS: u32 = 16;

@@ -10,11 +10,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_page_io::codec::Compressor;
+use weft_page_io::page_source::{PAGE, PageRead, RUN_PAGES_MAX, Repacked};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Mapping;
 
-use crate::compressed::codec::Compressor;
-use crate::page_source::{PAGE, PageRead, RUN_PAGES_MAX, Repacked};
 use crate::private_pages::fetching::PrivateChannel;
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::storing::PrivateSink;
@@ -23,7 +23,7 @@ use crate::private_pages::storing::PrivateSink;
 const STEP_PAGES: u64 = 256;
 
 impl PrivateSink {
-    /// See [`PageSink::repack`](crate::page_source::PageSink::repack).
+    /// See [`PageSink::repack`](weft_page_io::page_source::PageSink::repack).
     pub(super) fn repack_some(&self, window: &dyn Repacked, deadline: Instant) -> Option<bool> {
         let plain = self.0.slots.lock_unpoisoned().next_plain(STEP_PAGES);
         let Some(&(first, _)) = plain.first() else { return Some(false) };

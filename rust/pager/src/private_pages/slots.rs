@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use crate::page_source::{PageSink, PageSource};
+use weft_page_io::page_source::{PageSink, PageSource};
 
 /// Memory of other nodes for changed pages.
 pub(crate) struct Place {

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::page_source::{PageChannel, PageSource};
+use weft_page_io::page_source::{PageChannel, PageSource};
+
 use crate::private_pages::fetching::PrivateChannel;
 use crate::private_pages::space_on_lenders::PrivatePages;
 

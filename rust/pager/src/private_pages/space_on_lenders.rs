@@ -17,13 +17,13 @@
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
-use crate::FetchError;
-use crate::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::slots::{Part, Place, Slots};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PAGE, PageSink, Repacked};
 use weft_paging::PAGE_BYTES;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
-use crate::FetchError;
-use crate::page_source::PAGE;
-use crate::page_source::{PageSink, Repacked};
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::space_on_lenders::PrivatePages;
 

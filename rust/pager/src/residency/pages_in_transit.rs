@@ -8,19 +8,16 @@
 use std::io;
 use std::sync::Mutex;
 
+use weft_page_removal::{Copier, EvictionMethod, Mover, Pages, Remover, Source, Taken};
 use weft_paging::inflight::low_bits;
+use weft_paging::page_bits::{bits_of, runs_of};
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::call_pins::Eviction;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
 
-use crate::eviction_method::EvictionMethod;
 use crate::page_hash::checksum;
-use crate::residency::copying_out::Copier;
-use crate::residency::moving_out::Mover;
-use crate::residency::removal::{Pages, Remover, Source, Taken};
-use weft_paging::page_bits::{bits_of, runs_of};
 
 /// Blocks that leave together: 4 MiB, so that the round trip to a home node hardly counts.
 pub(crate) const STAGED_BLOCKS: usize = 16;

@@ -22,7 +22,10 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use rangemap::RangeSet;
+use weft_page_io::page_source::PAGE;
+use weft_page_removal::{Pages, span_at};
 use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::{runs_of, where_possible};
 use weft_sys::io_rings::IoRings;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
@@ -32,10 +35,7 @@ use weft_sys::{pinning_files, pins};
 
 use crate::announcer::Announcer;
 use crate::error_messages::ALLOW_USERFAULTFD;
-use crate::page_operations::{Installer, span_at};
-use crate::page_source::PAGE;
-use crate::residency::removal::Pages;
-use weft_paging::page_bits::{runs_of, where_possible};
+use crate::page_operations::Installer;
 
 /// The kernel's default for `vm.max_map_count`.
 const MAPPINGS_DEFAULT: usize = 65_530;

@@ -3,21 +3,21 @@
 //! All of this happens under the window's lock, so that no page is between being in the window and being recorded while
 //! another thread takes the lock exclusively.
 
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PAGE, PageReply};
 use weft_paging::PAGE_BYTES;
 use weft_paging::inflight::{Slot, low_bits};
 use weft_paging::mapped_addresses::Window;
+use weft_paging::page_bits::runs_of;
 use weft_paging::readahead::Run;
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
-use crate::FetchError;
 use crate::page_hash::checksum_of;
-use crate::page_source::{PAGE, PageReply};
 use crate::residency::lender_checksums::Checksums;
 use crate::window::backend::Backend;
 use crate::window::window_state::WindowState;
-use weft_paging::page_bits::runs_of;
 
 /// The content to install in pages.
 #[derive(Clone, Copy)]

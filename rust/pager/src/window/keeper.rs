@@ -10,11 +10,11 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
+use weft_page_io::spawn;
 use weft_sys::files;
 use weft_sys::uffd::Uffd;
 
 use crate::error_messages::PagerError;
-use crate::threads::spawn;
 
 /// How often it is checked whether the window is being closed.
 const TICK: Duration = Duration::from_millis(20);
@@ -53,7 +53,8 @@ impl Keeper {
                     _ => std::thread::park(),
                 }
             }
-        })?;
+        })
+        .map_err(PagerError::no_thread)?;
         let _ = self.thread.set(thread.thread().clone());
         // Returns when the thread drops its end.
         let _ = is_ready.recv();

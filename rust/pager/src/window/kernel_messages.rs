@@ -5,6 +5,7 @@
 use std::io;
 use std::time::Instant;
 
+use weft_page_io::page_source::PAGE;
 use weft_paging::PAGE_BYTES;
 use weft_paging::faults::Fault;
 use weft_paging::mapped_addresses::Window;
@@ -14,7 +15,6 @@ use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Message, Why};
 
 use crate::error_messages::outside_region;
-use crate::page_source::PAGE;
 use crate::window::backend::Backend;
 use crate::window::window_state::WindowState;
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use weft_page_removal::EvictionMethod;
 use weft_paging::PAGE_BYTES;
 use weft_paging::eviction::{EvictionPolicy, FarthestFirst};
 use weft_paging::residency::{BLOCK_PAGES, Residency, blocks_of};
@@ -15,7 +16,6 @@ use weft_sys::memory_left_for_others::{self};
 
 use crate::compressed::tier::Tier;
 use crate::error_messages::PagerError;
-use crate::eviction_method::EvictionMethod;
 use crate::options::{LocalBudget, Options};
 use crate::residency::free_room::Budget;
 use crate::residency::lender_checksums::HomeChecksums;
@@ -217,7 +217,7 @@ mod tests {
 
     use super::*;
     use crate::calls::pager::Pager;
-    use crate::page_source::PAGE;
+    use weft_page_io::page_source::PAGE;
 
     #[test]
     fn held_bytes_follow_every_change() {

@@ -5,6 +5,8 @@
 
 use std::io;
 
+use weft_page_io::page_source::PAGE;
+use weft_page_removal::{OwnEvents, span_at};
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_sys::lock::MutexExt;
@@ -13,9 +15,6 @@ use weft_sys::uffd::{Halt, Why};
 
 use crate::lost_pages::Covers;
 use crate::options::RegionMode;
-use crate::own_events::OwnEvents;
-use crate::page_operations::span_at;
-use crate::page_source::PAGE;
 use crate::window::window_state::WindowState;
 
 impl WindowState {

@@ -1,13 +1,13 @@
 //! Brings pages back into the window from the tier, and from staging while they are being evicted.
 
+use weft_page_io::FetchError;
+use weft_page_io::codec::{COMPRESSED_BYTES_MAX, CopyRoom, decompress_own};
+use weft_page_io::page_source::PAGE;
 use weft_paging::PAGE_BYTES;
 use weft_paging::readahead::WINDOW_PAGES_MAX;
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
-use crate::FetchError;
-use crate::compressed::codec::{COMPRESSED_BYTES_MAX, CopyRoom, decompress_own};
-use crate::page_source::PAGE;
 use crate::window::arrived_pages::Content;
 use crate::window::window_state::WindowState;
 

@@ -3,14 +3,14 @@
 use std::io;
 use std::ops::Range;
 
+use weft_page_io::codec::{COMPRESSED_BYTES_MAX, decompress_own};
+use weft_page_io::page_source::PAGE;
 use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::{bits_of, first_of};
 use weft_sys::memory::Span;
 
-use crate::compressed::codec::{COMPRESSED_BYTES_MAX, decompress_own};
 use crate::options::RegionMode;
-use crate::page_source::PAGE;
 use crate::window::window_state::{WindowState, pages_of};
-use weft_paging::page_bits::{bits_of, first_of};
 
 /// Most pages that are written at a time: 4 MiB, so that the round trip hardly counts.
 pub(crate) const WRITTEN_PAGES_MAX: u64 = 1024;

@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use weft_pager::FetchError;
-use weft_pager::page_source::{Completion, PageChannel, PageRead, PageReply, PageSink, PageSource, RUN_PAGES_MAX};
-use weft_pager::{EvictionMethod, Options, Pager, PagerError, Reactor, RegionMode};
+use weft_page_io::page_source::{Completion, PageChannel, PageRead, PageReply, PageSink, PageSource, RUN_PAGES_MAX};
+use weft_page_io::{FetchError, Reactor};
+use weft_page_removal::EvictionMethod;
+use weft_pager::{Options, Pager, PagerError, RegionMode};
 use weft_sys::memory::Span;
 
 pub const PAGE: usize = 4096;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
 use serde::{Deserialize, Serialize};
-use weft_pager::Reactor;
+use weft_page_io::Reactor;
 use weft_sys::neighbour::Connection;
 use weft_transport::{BandRecord, LenderRecord};
 

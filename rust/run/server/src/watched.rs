@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Deref;
 use std::os::fd::AsFd;
 
-use weft_pager::{Reactor, Watch};
+use weft_page_io::{Reactor, Watch};
 use weft_sys::readiness::Interest;
 
 pub struct Watched<T: AsFd> {

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use weft_pager::FetchError;
-use weft_pager::page_source::{PageChannel, PageSource, RUN_PAGES_MAX};
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PageChannel, PageSource, RUN_PAGES_MAX};
 use weft_paging::stripes_and_bands::Layout;
 use weft_sys::lock::MutexExt;
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use weft_pager::{Dialing, Reactor};
+use weft_page_io::{Dialing, Reactor};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::Waker;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_pager::Reactor;
+use weft_page_io::Reactor;
 use weft_sys::clock;
 use weft_wire::{Code, Header};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_pager::FetchError;
-use weft_pager::page_source::PageSink;
+use weft_page_io::FetchError;
+use weft_page_io::page_source::PageSink;
 use weft_sys::clock::halfway;
 use weft_sys::memory::Span;
 use weft_wire::{PAGE_BYTES, Range};

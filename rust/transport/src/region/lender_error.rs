@@ -2,7 +2,7 @@
 
 use std::io;
 
-use weft_pager::FetchError;
+use weft_page_io::FetchError;
 
 use crate::TransportError;
 use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
-use weft_pager::{Reactor, Watch};
+use weft_page_io::{Reactor, Watch};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::Interest;

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_pager::page_source::{Completion, PageChannel, PageRead, PageReply};
-use weft_pager::{FetchError, Reactor};
+use weft_page_io::page_source::{Completion, PageChannel, PageRead, PageReply};
+use weft_page_io::{FetchError, Reactor};
 use weft_sys::memory::PAGE_BYTES;
 use weft_wire::Code;
 

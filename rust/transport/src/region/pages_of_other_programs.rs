@@ -8,8 +8,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weft_pager::FetchError;
-use weft_pager::page_source::{PageChannel, PageSource};
+use weft_page_io::FetchError;
+use weft_page_io::page_source::{PageChannel, PageSource};
 use weft_paging::directory::{Owner, PageDirectory};
 use weft_wire::{Grant, Mode, PAGE_BYTES, Rights};
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use smallvec::SmallVec;
-use weft_pager::FetchError;
+use weft_page_io::FetchError;
 use weft_paging::stripes_and_bands::{Layout, Place as BytePlace};
 use weft_sys::lock::RwLockExt;
 use weft_wire::PAGE_BYTES;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_pager::FetchError;
+use weft_page_io::FetchError;
 
 /// Where pages are stored: an extent, by its index in [`crate::region::homes::Homes::extents`], and the
 /// offset in it.

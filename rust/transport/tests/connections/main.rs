@@ -4,7 +4,6 @@
 mod world;
 
 mod arrays;
-mod broken_connections;
 mod compression;
 mod disconnects;
 mod fuzzing;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_pager::page_source::{PageRead, PageSink, PageSource};
-use weft_pager::{BlockingReader, FetchError};
+use weft_page_io::page_source::{PageRead, PageSink, PageSource};
+use weft_page_io::{BlockingReader, FetchError};
 use weft_sys::memory::Span;
 use weft_transport::{ConnectOptions, Identity, RegionSink, RegionSource};
 

@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::world::*;
-use weft_pager::page_source::PageSink;
+use weft_page_io::page_source::PageSink;
 use weft_sys::memory::Span;
 use weft_sys::readiness::Interest;
 use weft_transport::{
@@ -17,6 +16,8 @@ use weft_transport::{
     Request, Selection, Server, Submission, TcpDriven, TcpLane, TransportError, Upgrade,
 };
 use weft_wire::{Flags, Grant, Header, Kind, Mode, RANGES_MAX, Rights, STRIPE_BYTES};
+
+use crate::world::*;
 
 const MIB: usize = 1 << 20;
 const STRIPE: usize = STRIPE_BYTES as usize;

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use crate::reading::{reader_of, submit};
-use crate::world::*;
 use proptest::prelude::*;
-use weft_pager::BlockingReader;
-use weft_pager::page_source::{PageSink, PageSource};
+use weft_page_io::BlockingReader;
+use weft_page_io::page_source::{PageSink, PageSource};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{
     Driven, ExtentLenders, Identity, RegionSource, RegionSpec, Server, TcpDriven, TcpLane, TransportError, Upgrade,
 };
 use weft_wire::Grant;
+
+use crate::reading::{reader_of, submit};
+use crate::world::*;
 
 const STRIPE: u64 = 2 << 20;
 const PAGE: usize = 4096;

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::reading::{reader_of, submit};
-use crate::world::*;
-use weft_pager::BlockingReader;
-use weft_pager::page_source::{PageSink, PageSource};
+use weft_page_io::BlockingReader;
+use weft_page_io::page_source::{PageSink, PageSource};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{ExtentLenders, Identity, PageState, RegionSource, RegionSpec, Server};
 use weft_wire::Unflushed;
+
+use crate::reading::{reader_of, submit};
+use crate::world::*;
 
 const PAGE: usize = 4096;
 

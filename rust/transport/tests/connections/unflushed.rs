@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::reading::reader_of;
-use crate::world::*;
 use proptest::prelude::*;
-use weft_pager::page_source::PageSink;
+use weft_page_io::page_source::PageSink;
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{ExtentLenders, RegionSource, RegionSpec, Server};
+
+use crate::reading::reader_of;
+use crate::world::*;
 
 const PAGE: usize = 4096;
 const PAGES: usize = EXTENT_BYTES as usize / PAGE;

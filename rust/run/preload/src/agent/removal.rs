@@ -2,8 +2,7 @@
 
 use std::io;
 
-use weft_pager::Copier;
-use weft_pager::removal::{Pages, Remover as _, Source, Taken};
+use weft_page_removal::{Copier, Pages, Remover as _, Source, Taken};
 use weft_paging::page_bits::{runs_of, where_possible};
 use weft_run_protocol::{Method, Outcome, Report};
 use weft_sys::call_pins::Eviction;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use weft_pager::FetchError;
+use weft_page_io::FetchError;
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::runs_of;
 use weft_run_policy::{Block, Event, Location, Pages, SpaceId};

@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::net::{SocketAddrUnix, getsockname};
-use weft_pager::{CpuFollower, Dialing, EvictionMethod, Options, Reactor};
+use weft_page_io::{CpuFollower, Dialing, IoOptions, Reactor};
+use weft_page_removal::EvictionMethod;
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Job, SpaceId, ZEROED_PAGES_MAX};
 use weft_run_protocol::{Method, ROUND_BLOCKS, Token};
@@ -61,7 +62,7 @@ pub struct Settings {
 
 struct Pager {
     settings: Settings,
-    options: Options,
+    options: IoOptions,
     method: Method,
     /// How many agents may evict at once.
     evictors_max: usize,
@@ -114,7 +115,7 @@ pub fn serve(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> i
 
 impl Pager {
     fn new(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> io::Result<Self> {
-        let options = Options { outage_timeout: settings.outage_timeout, ..Options::default() };
+        let options = IoOptions { outage_timeout: settings.outage_timeout, ..IoOptions::default() };
         options.check().map_err(io::Error::other)?;
         let mut reactor = Reactor::new(Arc::new(Waker::new()?), Dialing::Threads)?;
         listeners.iter().try_for_each(|listener| rustix::io::ioctl_fionbio(listener, true))?;
@@ -124,7 +125,7 @@ impl Pager {
         let reads = Reads::new(options.buffer_bytes, settings.shards, storage.hasher, reactor.waker())?;
         let mut shards = ForkJoin::default();
         while shards.thread_count() < settings.shards {
-            shards.add(|body| weft_pager::spawn("weft-shard", body)).map_err(io::Error::other)?;
+            shards.add(|body| weft_page_io::spawn("weft-shard", body)).map_err(io::Error::other)?;
         }
         Ok(Self {
             settings,

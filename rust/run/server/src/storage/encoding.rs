@@ -4,7 +4,8 @@ use std::io;
 use std::ops::Range;
 
 use twox_hash::XxHash3_64;
-use weft_pager::{Compressor, decompress};
+use weft_page_io::codec::Compressor;
+use weft_page_io::codec::decompress;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
 /// Where LZ4 does not pay, it is tried on one page in so many. The period is prime, so that it follows no column.

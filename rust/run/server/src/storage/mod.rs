@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_pager::Options;
+use weft_page_io::IoOptions;
 use weft_run_policy::{Job, Location, SlotId, Slots};
 use weft_sys::clock;
 use weft_sys::memory::PAGE_BYTES as PAGE;
@@ -42,18 +42,18 @@ pub struct Storage {
     has_remote: bool,
     /// When a process last faulted while it was thrashing, if that is recent.
     thrashed: Option<Instant>,
-    options: Options,
+    options: IoOptions,
 }
 
 impl Storage {
-    pub fn new(has_remote: bool, shards: usize, options: &Options, waker: &Arc<Waker>) -> io::Result<Self> {
+    pub fn new(has_remote: bool, shards: usize, options: &IoOptions, waker: &Arc<Waker>) -> io::Result<Self> {
         Ok(Self {
             regions: Regions::new(shards),
             tier: Tier::default(),
             writeback: Writeback::new(shards, options, waker)?,
             has_remote,
             thrashed: None,
-            options: options.clone(),
+            options: *options,
             hasher: Hasher::new()?,
         })
     }

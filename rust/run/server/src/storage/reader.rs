@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use weft_pager::page_source::{PageChannel, PageRead, PageSource};
-use weft_pager::{Dialing, FetchError, Reactor};
+use weft_page_io::page_source::{PageChannel, PageRead, PageSource};
+use weft_page_io::{Dialing, FetchError, Reactor};
 use weft_run_policy::{Load, Sector};
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 use weft_sys::readiness::Waker;
@@ -166,7 +166,7 @@ impl ReaderThread {
     pub fn start(reader: Reader, deliver: impl Fn(Read) + Send + 'static) -> io::Result<Self> {
         let ((reads, queue), waker) = (channel(), Arc::new(Waker::new()?));
         let reactor = Reactor::new(Arc::clone(&waker), Dialing::Threads)?;
-        weft_pager::spawn("weft-reader", move || reader.serve(reactor, &queue, deliver)).map_err(io::Error::other)?;
+        weft_page_io::spawn("weft-reader", move || reader.serve(reactor, &queue, deliver)).map_err(io::Error::other)?;
         Ok(Self(reads, waker))
     }
 

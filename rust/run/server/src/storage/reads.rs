@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
-use weft_pager::Reactor;
-use weft_pager::page_source::PageSource;
+use weft_page_io::Reactor;
+use weft_page_io::page_source::PageSource;
 use weft_paging::PAGE_BYTES;
 use weft_paging::holes::Holes;
 use weft_run_policy::{Load, Location, Slots};

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use weft_pager::page_source::PageSink;
-use weft_pager::{FetchError, RefusingLenders};
+use weft_page_io::page_source::PageSink;
+use weft_page_io::{FetchError, RefusingLenders};
 use weft_run_policy::Sectors;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;

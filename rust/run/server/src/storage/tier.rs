@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU32;
 
-use weft_pager::SizeClasses;
+use weft_page_io::size_classes::SizeClasses;
 use weft_run_policy::{Location, SlotId, Slots};
 use weft_sys::memory::PAGE_BYTES as PAGE;
 

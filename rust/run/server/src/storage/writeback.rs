@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use weft_pager::Options;
+use weft_page_io::IoOptions;
 use weft_run_policy::{Location, Sector, SlotId, Slots};
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::readiness::Waker;
@@ -44,7 +44,7 @@ pub struct Writeback {
 }
 
 impl Writeback {
-    pub fn new(shards: usize, options: &Options, waker: &Arc<Waker>) -> io::Result<Self> {
+    pub fn new(shards: usize, options: &IoOptions, waker: &Arc<Waker>) -> io::Result<Self> {
         let (buffers, spare, rates) = Default::default();
         let start = |_| Ok((Writer::start(options, Arc::clone(waker))?, Vec::new()));
         let writers = (0..shards).map(start).collect::<io::Result<_>>()?;

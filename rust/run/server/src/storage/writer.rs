@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use weft_pager::Options;
+use weft_page_io::IoOptions;
 use weft_sys::memory::Span;
 use weft_sys::readiness::Waker;
 use weft_sys::{clock, outage};
@@ -36,14 +36,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn start(options: &Options, waker: Arc<Waker>) -> io::Result<Self> {
-        let ((writes, queue), (done, outcomes), options) = (sync_channel(1), sync_channel(1), options.clone());
+    pub fn start(options: &IoOptions, waker: Arc<Waker>) -> io::Result<Self> {
+        let ((writes, queue), (done, outcomes), options) = (sync_channel(1), sync_channel(1), *options);
         let run = move || {
             while queue.recv().is_ok_and(|write| done.send(perform(write, &options, &queue)).is_ok()) {
                 waker.wake();
             }
         };
-        weft_pager::spawn("weft-writeback", run).map_err(io::Error::other)?;
+        weft_page_io::spawn("weft-writeback", run).map_err(io::Error::other)?;
         Ok(Self { writes, outcomes })
     }
 
@@ -56,7 +56,7 @@ impl Writer {
     }
 }
 
-fn perform(write: Write, options: &Options, queue: &Receiver<Write>) -> Outcome {
+fn perform(write: Write, options: &IoOptions, queue: &Receiver<Write>) -> Outcome {
     let began = clock::now();
     let pause =
         || matches!(clock::asleep(RETRY_PAUSE, || queue.recv_timeout(RETRY_PAUSE)), Err(RecvTimeoutError::Timeout));

@@ -4,39 +4,16 @@
 //! is told if that lasts.
 
 use std::cell::Cell;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use weft_page_io::FetchError;
 use weft_sys::clock;
-use weft_sys::lock::MutexExt;
 
-use crate::FetchError;
 use crate::announcer::Announcer;
 
 /// How long a home node may refuse pages before the program is told. When an extent has moved, the new home node is known
 /// within a few seconds.
 const REFUSAL_GRACE: Duration = Duration::from_secs(10);
-
-/// The lenders that took no pages since they were last asked for.
-#[derive(Default)]
-pub struct RefusingLenders(Mutex<Vec<String>>);
-
-impl RefusingLenders {
-    /// Notes the lenders of these errors. Every lender refuses an expired grant, and takes the pages once it is renewed.
-    pub fn note(&self, errors: &[FetchError]) {
-        let mut refusing = self.0.lock_unpoisoned();
-        for error in errors.iter().filter(|error| error.code != "grant_expired") {
-            if !refusing.contains(&error.node) {
-                refusing.push(error.node.clone());
-            }
-        }
-    }
-
-    /// The lenders noted since the last call.
-    pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock_unpoisoned())
-    }
-}
 
 /// Since when an evictor's pages are refused, and whether the program was told.
 #[derive(Default)]

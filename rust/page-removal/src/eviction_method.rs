@@ -34,7 +34,7 @@ impl EvictionMethod {
     }
 
     /// Whether pages are copied out, and only checksums show which were written.
-    pub(crate) fn copies(self) -> bool {
+    pub fn copies(self) -> bool {
         self != Self::Move
     }
 }

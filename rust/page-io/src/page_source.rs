@@ -20,7 +20,7 @@ use crate::reactor::Reactor;
 use weft_paging::page_bits::bits_of;
 
 /// The page size as a length of memory.
-pub(crate) const PAGE: usize = weft_paging::PAGE_BYTES as usize;
+pub const PAGE: usize = weft_paging::PAGE_BYTES as usize;
 /// Most pages that one request may ask for: one bit each in [`PageReply::zero_map`].
 pub const RUN_PAGES_MAX: u32 = 64;
 
@@ -124,12 +124,13 @@ pub trait PageChannel: Send {
 }
 
 /// A channel that fails every read.
-pub(crate) struct Refusing {
+pub struct Refusing {
     error: FetchError,
     ids: Vec<u64>,
 }
 
 impl Refusing {
+    /// A channel whose reads end with `error`.
     pub fn channel(error: FetchError) -> Box<dyn PageChannel> {
         Box::new(Self { error, ids: Vec::new() })
     }

@@ -6,7 +6,7 @@ use weft_sys::memory::PAGE_BYTES as PAGE;
 use super::bit_packing::{self, MARK, PACKED_BYTES_MAX};
 
 /// The longest compressed page that is kept. With what is stored beside it, it saves a quarter.
-pub(crate) const COMPRESSED_BYTES_MAX: usize = 3 * PAGE / 4 - 8;
+pub const COMPRESSED_BYTES_MAX: usize = 3 * PAGE / 4 - 8;
 /// Pages in a row that did not compress, after which only samples are tried.
 const MISSES_MAX: u32 = 8;
 /// One of so many pages is a sample then, which costs random content less than a hundredth of its time. It is a prime
@@ -14,7 +14,7 @@ const MISSES_MAX: u32 = 8;
 const SAMPLE_PAGES: u32 = 31;
 
 /// Room for a compressed page.
-pub(crate) type CopyRoom = [u8; COMPRESSED_BYTES_MAX];
+pub type CopyRoom = [u8; COMPRESSED_BYTES_MAX];
 
 /// Compresses one page after the other.
 pub struct Compressor {
@@ -80,7 +80,7 @@ pub fn decompress(compressed: &[u8], page: &mut [u8]) -> bool {
 ///
 /// # Panics
 /// Something has overwritten it. Ending the process is better than wrong content.
-pub(crate) fn decompress_own(compressed: &[u8], page: &mut [u8]) {
+pub fn decompress_own(compressed: &[u8], page: &mut [u8]) {
     assert!(decompress(compressed, page), "a compressed page was overwritten: does the program write out of bounds?");
 }
 

@@ -9,10 +9,11 @@ use std::io;
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::uffd::{Features, Halt, Uffd, Why};
 
-use crate::residency::removal::{Pages, Remover, Source, Taken};
+use crate::removal::{Pages, Remover, Source, Taken};
 use weft_paging::page_bits::runs_of;
 
-pub(super) struct Mover {
+/// Evicts pages with `UFFDIO_MOVE`.
+pub struct Mover {
     uffd: Uffd,
     /// Linux 6.8 does not move the shared page of zeros, and such pages would stay for ever.
     moves_zeros: bool,

@@ -34,7 +34,8 @@ impl BlockingReader {
         Self::with_dialers(channel, None)
     }
 
-    pub(crate) fn with_dialers(channel: Box<dyn PageChannel>, dialers: Option<Arc<Dialers>>) -> io::Result<Self> {
+    /// As [`new`](Self::new), for a thread that must not start another.
+    pub fn with_dialers(channel: Box<dyn PageChannel>, dialers: Option<Arc<Dialers>>) -> io::Result<Self> {
         let reactor = Reactor::new(Arc::new(Waker::new()?), dialers.map_or(Dialing::Threads, Dialing::Dialers))?;
         Ok(Self { channel, reactor, spin: Spin::new(SPIN), done: Vec::new(), outstanding: 0 })
     }
@@ -85,7 +86,7 @@ impl BlockingReader {
     }
 
     /// Performs all `reads`, and fills in their zero pages. Returns `false` as soon as one fails.
-    pub(crate) fn read_all(mut self, reads: Vec<PageRead>) -> bool {
+    pub fn read_all(mut self, reads: Vec<PageRead>) -> bool {
         reads.into_iter().for_each(|read| self.submit(read));
         (0..self.outstanding).all(|_| self.wait().1.map(|reply| reply.fill_zeros()).is_ok())
     }

@@ -1,5 +1,8 @@
 //! A window whose connections break in the middle of replies.
 
+#[path = "../../transport/tests/world/mod.rs"]
+mod world;
+
 use std::io::Read;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;

@@ -5,12 +5,12 @@
 //! unresponsive lender delays no connection to the others.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use weft_sys::lock::MutexExt;
 
-use crate::error_messages::PagerError;
 use crate::threads::spawn;
 
 /// Most dialers besides the permanent one.
@@ -37,7 +37,10 @@ pub struct Dialers {
 
 impl Dialers {
     /// Starts the two permanent threads.
-    pub(crate) fn start(self: &Arc<Self>, threads: &mut Vec<JoinHandle<()>>) -> Result<(), PagerError> {
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn start(self: &Arc<Self>, threads: &mut Vec<JoinHandle<()>>) -> io::Result<()> {
         self.state.lock_unpoisoned().idle = 1;
         let (dialer, starter) = (Arc::clone(self), Arc::clone(self));
         threads.push(spawn("weft-dial", move || dialer.dial(true))?);
@@ -46,13 +49,13 @@ impl Dialers {
     }
 
     /// Has a dialer run `job`.
-    pub(crate) fn run(&self, job: Job) {
+    pub fn run(&self, job: Job) {
         self.state.lock_unpoisoned().jobs.push_back(job);
         self.changed.notify_all();
     }
 
     /// Ends the threads, each after its current job.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.state.lock_unpoisoned().is_stopped = true;
         self.changed.notify_all();
     }

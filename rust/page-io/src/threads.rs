@@ -1,8 +1,7 @@
 //! Starts the pager's threads.
 
+use std::io;
 use std::thread::{Builder, JoinHandle};
-
-use crate::error_messages::PagerError;
 
 /// The stack size of a pager's thread. Its own loop needs little; the channels it calls need the room.
 const STACK_BYTES: usize = 512 << 10;
@@ -11,7 +10,7 @@ const STACK_BYTES: usize = 512 << 10;
 ///
 /// # Errors
 /// The kernel's.
-pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, PagerError> {
+pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     /// Aborts the process when a pager thread panics: unresolved faults would hang the process silently.
     struct AbortOnPanic;
     impl Drop for AbortOnPanic {
@@ -29,9 +28,5 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHan
         let _ = weft_sys::blocked_signals::block_all();
         body();
     };
-    Builder::new()
-        .name(name.to_owned())
-        .stack_size(STACK_BYTES)
-        .spawn(quiet)
-        .map_err(PagerError::system("start a pager thread"))
+    Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(quiet)
 }

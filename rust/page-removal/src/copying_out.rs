@@ -30,9 +30,8 @@ use weft_sys::memory::{OwnMemory, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::reclaim::{self, HeldPages};
 
-use crate::announcer;
-use crate::residency::removal::{Pages, Remover, Source, Taken};
-use crate::residency::ring_buffers::RingBuffers;
+use crate::removal::{Pages, Remover, Source, Taken};
+use crate::ring_buffers::RingBuffers;
 use weft_paging::page_bits::{bits_between, bits_of, bridged, runs_of, where_possible};
 
 /// Removes pages of this process by copying.
@@ -75,10 +74,11 @@ impl Copier {
             && !(source.has_moved)()
             && page.mark_dirty().is_err()
         {
-            announcer::print(&format!(
-                "the program is aborted: it has protected a page during its eviction, and /proc/self/mem is not writable ({error}). \
-                 Raise the local memory limit, or use Linux 6.14 or newer"
-            ));
+            let message = format!(
+                "weft: the program is aborted: it has protected a page during its eviction, and /proc/self/mem is not writable ({error}). \
+                 Raise the local memory limit, or use Linux 6.14 or newer\n"
+            );
+            let _ = rustix::io::write(rustix::stdio::stderr(), message.as_bytes());
             std::process::abort();
         }
     }

@@ -8,7 +8,7 @@ use std::io;
 
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 
-use crate::compressed::codec::COMPRESSED_BYTES_MAX;
+use crate::codec::COMPRESSED_BYTES_MAX;
 
 /// Slots are multiples of this. Half of it is lost for each page, and half a frame for each class.
 const STEP_BYTES: usize = 32;

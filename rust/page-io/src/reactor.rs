@@ -152,7 +152,7 @@ impl Reactor {
     }
 
     /// Waits for an event or the timer, and polls first for as long as `spin` allows. Returns how long it waited.
-    pub(crate) fn wait(&mut self, spin: Option<&mut Spin>) -> io::Result<Duration> {
+    pub fn wait(&mut self, spin: Option<&mut Spin>) -> io::Result<Duration> {
         self.wait_or_receive(spin, None)
     }
 

@@ -17,7 +17,7 @@ use weft_sys::reclaim::protection_keeps_pins;
 use weft_sys::uffd::{Halt, Uffd, Why};
 use weft_sys::{call_pins, clock};
 
-use crate::residency::removal::Pages;
+use crate::removal::Pages;
 use weft_paging::page_bits::where_possible;
 
 /// Evicting a block takes a fraction of a millisecond, or some time slices on a busy machine.

@@ -9,7 +9,6 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Message, Uffd};
 
 use crate::own_events::OwnEvents;
-use crate::page_operations::span_at;
 use weft_paging::page_bits::{bits_between, runs_of};
 
 /// Up to 64 pages of the program's memory.
@@ -100,4 +99,13 @@ pub trait Remover: Send + Sync {
 
     /// Whether the shared page of zeros can be taken too.
     fn takes_zeros(&self) -> bool;
+}
+
+/// The span at an address of the window.
+#[expect(unsafe_code, reason = "the one place where an address of a window becomes memory")]
+pub fn span_at(address: u64, len: u64) -> Span {
+    // SAFETY: the address belongs to the window. Either the pager mapped it or the caller of `claim` vouched for it,
+    // and it is not released while an operation is inside the gate. A program that unmaps parts of a window during a
+    // call breaks its own memory, as it would by touching them.
+    unsafe { Span::from_raw(address as *mut u8, len as usize) }
 }
