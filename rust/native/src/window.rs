@@ -194,18 +194,14 @@ impl Window {
             };
             let private = (mode == RegionMode::Private)
                 .then(|| weft_pager::PrivatePages::new(Arc::clone(&source) as Arc<_>, bytes / PAGE_BYTES as u64));
-            let (served, sink) = match (&private, mode) {
-                (Some(pages), _) => {
-                    let (source, sink) = (PrivateSource(Arc::clone(pages)), PrivateSink(Arc::clone(pages)));
-                    (Arc::new(source) as Arc<_>, Some(Box::new(sink) as Box<_>))
-                }
-                (None, RegionMode::Exclusive) => {
-                    (Arc::clone(&source) as Arc<_>, Some(Box::new(source.sink()) as Box<_>))
-                }
-                (None, _) => (Arc::clone(&source) as Arc<_>, None),
+            let pager = if let Some(pages) = &private {
+                let (source, sink) = (PrivateSource(Arc::clone(pages)), PrivateSink(Arc::clone(pages)));
+                Pager::private(region, bytes, Arc::new(source), sink, &pager_options)
+            } else {
+                let sink = (mode == RegionMode::Exclusive).then(|| Box::new(source.sink()) as Box<_>);
+                Pager::region(region, bytes, mode, Arc::clone(&source) as Arc<_>, sink, &shared, &pager_options)
             };
-            let pager =
-                Pager::region(region, bytes, mode, served, sink, &shared, &pager_options).map_err(errors::pager)?;
+            let pager = pager.map_err(errors::pager)?;
             let len = usize::try_from(size_bytes).expect("the pager mapped it");
             let mut made = Self::over(pager, Homes::Region(Mutex::new(source)), len, mode != RegionMode::Read);
             made.grant = Mutex::new(spec.grant);

@@ -9,7 +9,6 @@
 //! * returned bytes are the home node's bytes: lost content is an error, never zeros;
 //! * each channel belongs to one thread. Neither opening nor using one blocks.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -61,15 +60,6 @@ impl PageReply {
             self.pages.part(index as usize * PAGE, PAGE).expect("a page of the read").copy_from(&[0; PAGE]);
         }
     }
-}
-
-/// What [`PageSink::repack`] needs of the window.
-pub trait Repacked {
-    /// Performs reads through a channel, and returns whether all succeeded. Zero pages are filled in.
-    fn read(&self, channel: Box<dyn PageChannel>, reads: Vec<PageRead>) -> bool;
-
-    /// Marks the reads of these pages that are in flight as stale.
-    fn invalidate(&self, pages: Vec<Range<u64>>);
 }
 
 /// The id of a read, and how it ended.
@@ -148,45 +138,6 @@ impl PageChannel for Refusing {
 
 /// Writes pages back to their home nodes.
 pub trait PageSink: Send {
-    /// Whether there is room for changed pages.
-    fn takes_pages(&self) -> bool {
-        true
-    }
-
-    /// How many pages there is room for, while it [takes any](Self::takes_pages).
-    fn room_pages(&self) -> u64 {
-        u64::MAX
-    }
-
-    /// Whether no more room is to be had, so that pages should be written compressed.
-    fn is_short_of_room(&self) -> bool {
-        false
-    }
-
-    /// Why more room was last refused, for people.
-    fn refusal(&self) -> Option<String> {
-        None
-    }
-
-    /// If room runs out, frees some by compressing pages that were written uncompressed. Returns whether there was work to do;
-    /// `None` if it failed.
-    fn repack(&mut self, window: &dyn Repacked, deadline: Instant) -> Option<bool> {
-        let _ = (window, deadline);
-        Some(false)
-    }
-
-    /// A [`write_unflushed`](Self::write_unflushed) follows. Pages that the program drops from now on must not be found with
-    /// its content.
-    fn expect_write(&self) {}
-
-    /// Changed pages may need room soon: asks for it, if there is none, and does not wait.
-    fn ask_for_room(&self) {}
-
-    /// Changed pages had to stay: waits a moment for room, if there was none, and returns whether there is some now.
-    fn await_room(&self) -> bool {
-        false
-    }
-
     /// Writes each span to its offset in the region, pipelined over the home nodes. A span covers whole pages, may span
     /// several extents, and may be modified by other threads while it is sent.
     ///
@@ -201,13 +152,6 @@ pub trait PageSink: Send {
     /// # Errors
     /// As [`write`](Self::write).
     fn write_unflushed(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>>;
-
-    /// As [`write_unflushed`](Self::write_unflushed), for pages that are compressed already, each with its number. All of them
-    /// arrive, or none. `None` if this sink needs them as they are in the window.
-    fn write_compressed(&mut self, pages: &[(u64, &[u8])], deadline: Instant) -> Option<Result<(), Vec<FetchError>>> {
-        let _ = (pages, deadline);
-        None
-    }
 
     /// Makes everything written so far outlive the attachment.
     ///

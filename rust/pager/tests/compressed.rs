@@ -70,7 +70,7 @@ fn private(pages: u64, place_pages: u64) -> Option<(Pager, Arc<Home>)> {
     }
     let (source, sink) = (PrivateSource(Arc::clone(&private)), PrivateSink(private));
     let bytes = pages * PAGE as u64;
-    let made = Pager::region("r", bytes, RegionMode::Private, Arc::new(source), Some(Box::new(sink)), &[], &small());
+    let made = Pager::private("r", bytes, Arc::new(source), sink, &small());
     Some((available(made)?, place))
 }
 

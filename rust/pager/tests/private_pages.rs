@@ -46,8 +46,7 @@ impl Private {
         let pages = PrivatePages::new(Arc::new(Source(Arc::clone(&region))), PAGES);
         let small = Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), ..options.clone() };
         let source = source_of(Arc::clone(&pages));
-        let sink = Some(Box::new(PrivateSink(Arc::clone(&pages))) as Box<_>);
-        let made = Pager::region("r", PAGES * PAGE as u64, RegionMode::Private, source, sink, &[], &small);
+        let made = Pager::private("r", PAGES * PAGE as u64, source, PrivateSink(Arc::clone(&pages)), &small);
         let pager = available(made)?;
         let places = Arc::new(Mutex::new(Vec::new()));
         // Ends when the window is closed.

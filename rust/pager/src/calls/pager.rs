@@ -31,6 +31,8 @@ use crate::faults::inline_faults::InlineFaults;
 use crate::faults::window_faults::WindowFaults;
 use crate::mapped_lender_memory::{SharedPart, SharedParts};
 use crate::options::{LocalBudget, Options, RegionMode, SERVERS};
+use crate::private_pages::sink::Sink;
+use crate::private_pages::storing::PrivateSink;
 use crate::window::backend::Backend;
 use crate::window::window_state::{Origin, WindowState};
 
@@ -82,9 +84,8 @@ pub struct Pager {
 
 impl Pager {
     /// Maps a window of `bytes` (a whole number of pages) for a region whose pages come from `source`, and serves it.
-    /// An exclusive window sends written pages home through `sink`. A private one sends them there if they have to leave
-    /// local memory; see [`PrivatePages`](crate::PrivatePages). A read-only window shows the `shared` parts without
-    /// fetching them.
+    /// An exclusive window sends written pages home through `sink`, and a private one keeps them in local memory. A read-only
+    /// window shows the `shared` parts without fetching them.
     ///
     /// # Errors
     /// The kernel lacks what the window needs. The error says what would help.
@@ -97,10 +98,36 @@ impl Pager {
         shared: &[SharedPart],
         options: &Options,
     ) -> Result<Self, PagerError> {
-        if mode == RegionMode::Exclusive && sink.is_none() || mode == RegionMode::Read && sink.is_some() {
-            let detail = "an exclusive window needs a page sink, and a read-only one takes none".to_owned();
+        if (mode == RegionMode::Exclusive) != sink.is_some() {
+            let detail = "an exclusive window needs a page sink, and no other takes one".to_owned();
             return Err(PagerError::BadArgument { detail });
         }
+        Self::map(name, bytes, mode, source, sink.map(Sink::Homes), shared, options)
+    }
+
+    /// As [`Pager::region`], for a private window whose written pages can be evicted; see [`PrivatePages`](crate::PrivatePages).
+    ///
+    /// # Errors
+    /// As [`Pager::region`].
+    pub fn private(
+        name: &str,
+        bytes: u64,
+        source: Arc<dyn PageSource>,
+        sink: PrivateSink,
+        options: &Options,
+    ) -> Result<Self, PagerError> {
+        Self::map(name, bytes, RegionMode::Private, source, Some(Sink::Private(sink)), &[], options)
+    }
+
+    fn map(
+        name: &str,
+        bytes: u64,
+        mode: RegionMode,
+        source: Arc<dyn PageSource>,
+        sink: Option<Sink>,
+        shared: &[SharedPart],
+        options: &Options,
+    ) -> Result<Self, PagerError> {
         let len = usize::try_from(bytes).unwrap_or(0);
         check_len(len)?;
         let mapping = Mapping::missing(len, mode != RegionMode::Read).map_err(PagerError::system("map the window"))?;
@@ -152,7 +179,7 @@ impl Pager {
     fn serve(
         target: WindowState,
         memory: Memory,
-        sink: Option<Box<dyn PageSink>>,
+        sink: Option<Sink>,
         shared: SharedParts,
         options: &Options,
     ) -> Result<Self, PagerError> {
@@ -346,7 +373,7 @@ impl Pager {
         loop {
             // A flush may take long, and the caller has other things to do.
             if let Ok(mut sink) = self.sink.try_lock() {
-                let told = sink.as_mut().map_or(Ok(()), |sink| sink.tell_newcomers(deadline));
+                let told = sink.as_mut().map_or(Ok(()), |sink| sink.writer().tell_newcomers(deadline));
                 return told.map_err(|errors| self.target.refusing().note(&errors)).is_ok();
             }
             if clock::now() >= deadline {

@@ -26,7 +26,6 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use weft_page_io::page_source::PageSink;
 use weft_page_io::spawn;
 use weft_page_removal::span_at;
 use weft_paging::PAGE_BYTES;
@@ -43,6 +42,7 @@ use crate::eviction::pace::{AIM, Pace};
 use crate::eviction::workers::Workers;
 use crate::eviction::write_job::Write;
 use crate::options::RegionMode;
+use crate::private_pages::sink::Sink;
 use crate::refusals::Refusals;
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 use crate::window::local_memory::{Exempt, LocalMemory};
@@ -50,7 +50,7 @@ use crate::window::window_state::WindowState;
 use crate::window::write_back::Outgoing;
 
 /// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot leave.
-pub(crate) type SharedSink = Arc<Mutex<Option<Box<dyn PageSink>>>>;
+pub(crate) type SharedSink = Arc<Mutex<Option<Sink>>>;
 
 /// Names the next block to evict, with the pages that may leave.
 pub(crate) type Victims<'a> = &'a mut dyn FnMut() -> Option<(u32, u64)>;

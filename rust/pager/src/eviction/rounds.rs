@@ -12,7 +12,6 @@ use std::cell::LazyCell;
 use std::io;
 use std::sync::Arc;
 
-use weft_page_io::page_source::PageSink;
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::first_of;
 use weft_paging::residency::BLOCK_PAGES;
@@ -24,6 +23,7 @@ use crate::eviction::entering::{Compression, Staged};
 use crate::eviction::evictor::{BATCHES_MAX, Evictor, Victims};
 use crate::eviction::pace::AIM;
 use crate::eviction::taking_out::Victim;
+use crate::private_pages::sink::Sink;
 use crate::residency::pages_in_transit::{STAGED_BLOCKS, Staging};
 use crate::window::local_memory::LocalMemory;
 
@@ -68,7 +68,7 @@ impl Evictor {
         pages_wanted: u64,
     ) -> io::Result<u64> {
         let mut sink = local.before_flush(|| self.sink.lock_unpoisoned());
-        let mut round = Round::begin(local, staging, sink.as_deref());
+        let mut round = Round::begin(local, staging, sink.as_ref());
         let room = sink.as_ref().filter(|_| round.sends).map_or(u64::MAX, |sink| sink.room_pages());
         let (began, mut result, mut written) = (clock::now(), Ok(()), Batch::default());
         for _ in 0..(room / BATCH_PAGES).clamp(1, BATCHES_MAX) {
@@ -189,7 +189,7 @@ impl Evictor {
 
     /// Waits for the write of a batch, puts back the pages that did not arrive, and frees the others. Returns whether a
     /// lender refused any.
-    fn end_batch(&self, round: &mut Round<'_>, batch: &Batch, sink: &mut Option<Box<dyn PageSink>>) -> bool {
+    fn end_batch(&self, round: &mut Round<'_>, batch: &Batch, sink: &mut Option<Sink>) -> bool {
         let (refused, has_failed) = self.end_write(round.local, &batch.leaving, sink);
         let blocks: Vec<_> = batch.leaving.iter().copied().zip(refused).collect();
         for (left, pages) in blocks.iter().filter(|(_, pages)| *pages != 0) {
@@ -215,8 +215,8 @@ impl Evictor {
 }
 
 impl<'a> Round<'a> {
-    fn begin(local: &'a LocalMemory, staging: &'a Arc<Staging>, sink: Option<&dyn PageSink>) -> Self {
-        let sends = sink.is_some_and(PageSink::takes_pages);
+    fn begin(local: &'a LocalMemory, staging: &'a Arc<Staging>, sink: Option<&Sink>) -> Self {
+        let sends = sink.is_some_and(Sink::takes_pages);
         let has_changes = local.tier().is_some_and(|mut tier| {
             tier.incompressible().expire(sends, clock::now());
             tier.changed_pages() + tier.incompressible().count() > 0
@@ -228,7 +228,7 @@ impl<'a> Round<'a> {
             local,
             staging,
             sends,
-            is_short_of_room: !sends || sink.is_some_and(PageSink::is_short_of_room),
+            is_short_of_room: !sends || sink.and_then(Sink::refusal).is_some(),
             compresses_changes: sink.is_some() && local.tier().is_some_and(|tier| tier.takes_changes()),
             retries: sink.is_some(),
             later: Vec::new(),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use weft_page_io::FetchError;
-use weft_page_io::page_source::PageSink;
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::{first_of, runs_of};
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
@@ -14,6 +13,7 @@ use crate::eviction::entering::Staged;
 use crate::eviction::evictor::Evictor;
 use crate::eviction::write_job::Write;
 use crate::options::RegionMode;
+use crate::private_pages::sink::Sink;
 use crate::residency::pages_in_transit::Staging;
 use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::pages_of;
@@ -25,7 +25,7 @@ impl Evictor {
         &self,
         staging: &Staging,
         leaving: &[Staged],
-        sink: &mut Option<Box<dyn PageSink>>,
+        sink: &mut Option<Sink>,
         in_background: bool,
     ) {
         let mut writes = Vec::new();
@@ -40,7 +40,7 @@ impl Evictor {
         // Neighbours then get neighbouring slots, in whichever order they were evicted, and return by one request.
         writes.sort_unstable_by_key(|(offset, _)| *offset);
         if let Some(sink) = sink.take_if(|_| !writes.is_empty()) {
-            sink.expect_write();
+            sink.private().inspect(|sink| sink.expect_write());
             drop(window);
             let patience = self.target.fault_deadline();
             self.writer.post(Write { sink, writes, patience, errors: Vec::new(), took: Duration::ZERO });
@@ -56,7 +56,7 @@ impl Evictor {
         &self,
         local: &LocalMemory,
         leaving: &[Staged],
-        sink: &mut Option<Box<dyn PageSink>>,
+        sink: &mut Option<Sink>,
     ) -> (Vec<u64>, bool) {
         let mut refused: Vec<u64> = leaving.iter().map(|each| each.changed).collect();
         let Some(Write { sink: returned, writes, errors, took, .. }) = self.writer.collect() else {
@@ -82,13 +82,10 @@ impl Evictor {
     }
 
     /// Writes pages to their home nodes. Returns those that arrived, and the errors of the others.
-    pub(super) fn write(
-        &self,
-        sink: &mut dyn PageSink,
-        writes: Vec<(u64, Span)>,
-    ) -> (Vec<(u64, Span)>, Vec<FetchError>) {
+    pub(super) fn write(&self, sink: &mut Sink, writes: Vec<(u64, Span)>) -> (Vec<(u64, Span)>, Vec<FetchError>) {
         let began = clock::now();
-        let errors = sink.write_unflushed(&writes, began + self.target.fault_deadline()).err().unwrap_or_default();
+        let errors =
+            sink.writer().write_unflushed(&writes, began + self.target.fault_deadline()).err().unwrap_or_default();
         (self.arrived_of(writes, &errors, clock::since(began)), errors)
     }
 

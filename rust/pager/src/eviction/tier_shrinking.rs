@@ -6,7 +6,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use weft_page_io::BlockingReader;
-use weft_page_io::page_source::{PageChannel, PageRead, PageSink, Repacked};
+use weft_page_io::page_source::{PageChannel, PageRead};
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
@@ -14,6 +14,8 @@ use weft_sys::lock::MutexExt;
 
 use crate::compressed::tier::Tier;
 use crate::eviction::evictor::Evictor;
+use crate::private_pages::repacking::Repacked;
+use crate::private_pages::sink::Sink;
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 use crate::window::local_memory::LocalMemory;
 use crate::window::write_back::{Outgoing, WRITTEN_PAGES_MAX};
@@ -63,12 +65,12 @@ impl Evictor {
     }
 
     /// Takes pages out of the tier, and returns how many. Changed ones leave only if the `sink` takes them.
-    fn release(&self, local: &LocalMemory, blocks: &[(u32, u64)], sink: Option<&mut Box<dyn PageSink>>) -> u64 {
+    fn release(&self, local: &LocalMemory, blocks: &[(u32, u64)], sink: Option<&mut Sink>) -> u64 {
         if let Some(sink) = sink {
             // Without memory for this, the pages stay.
-            let _ = self.target.write_back(blocks, &mut self.outgoing.borrow_mut(), |outgoing| {
-                self.write_outgoing(sink.as_mut(), outgoing)
-            });
+            let _ = self
+                .target
+                .write_back(blocks, &mut self.outgoing.borrow_mut(), |outgoing| self.write_outgoing(sink, outgoing));
         }
         let released = blocks.iter().filter_map(|(block, pages)| Some(local.tier()?.release(*block, *pages))).sum();
         local.charge_tier();
@@ -76,9 +78,10 @@ impl Evictor {
     }
 
     /// Writes pages of the tier to their home nodes, compressed if the sink takes them so. Returns those that arrived.
-    fn write_outgoing(&self, sink: &mut dyn PageSink, outgoing: &mut Outgoing) -> io::Result<Vec<Range<u64>>> {
+    fn write_outgoing(&self, sink: &mut Sink, outgoing: &mut Outgoing) -> io::Result<Vec<Range<u64>>> {
         let began = clock::now();
-        if let Some(result) = sink.write_compressed(&outgoing.compressed(), began + self.target.fault_deadline()) {
+        if let Some(private) = sink.private() {
+            let result = private.write_compressed(&outgoing.compressed(), began + self.target.fault_deadline());
             let errors = result.err().unwrap_or_default();
             let arrived = if errors.is_empty() { outgoing.pages() } else { Vec::new() };
             let bytes = arrived.iter().map(|pages| (pages.end - pages.start) * PAGE_BYTES).sum();

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use weft_page_io::FetchError;
-use weft_page_io::page_source::PageSink;
 use weft_sys::clock;
 use weft_sys::memory::Span;
 
 use crate::eviction::workers::Job;
+use crate::private_pages::sink::Sink;
 
 /// The write of one batch, which has the sink until it is collected.
 pub(super) struct Write {
-    pub sink: Box<dyn PageSink>,
+    pub sink: Sink,
     pub writes: Vec<(u64, Span)>,
     pub patience: Duration,
     pub errors: Vec<FetchError>,
@@ -21,7 +21,7 @@ pub(super) struct Write {
 impl Job for Write {
     fn run(&mut self) {
         let began = clock::now();
-        self.errors = self.sink.write_unflushed(&self.writes, began + self.patience).err().unwrap_or_default();
+        self.errors = self.sink.writer().write_unflushed(&self.writes, began + self.patience).err().unwrap_or_default();
         self.took = clock::since(began);
     }
 }

@@ -153,7 +153,7 @@ impl Pager {
         if progress.failed.is_empty()
             && let Some(sink) = self.sink.lock_unpoisoned().as_mut()
         {
-            match (sink.commit(progress.deadline), self.target.local()) {
+            match (sink.writer().commit(progress.deadline), self.target.local()) {
                 (Err(errors), _) => progress.failed = errors,
                 (Ok(()), Some(local)) => drop(local.unflushed.remove_range(0, self.target.pages())),
                 (Ok(()), None) => {}
@@ -336,7 +336,7 @@ impl Pager {
         }
         let Some(sink) = sink.as_mut().filter(|_| !writes.is_empty()) else { return Ok(()) };
         self.note_if_pinned(&writes);
-        let came_home = self.write_part(sink.as_mut(), writes.clone(), progress);
+        let came_home = self.write_part(sink.writer(), writes.clone(), progress);
         self.target.forget_homes(pages_of(&writes));
         let mut unsent = self.target.unsent();
         came_home.iter().for_each(|(offset, span)| unsent.remove(*offset, offset + span.len() as u64));
@@ -363,7 +363,7 @@ impl Pager {
             progress.deadline = progress.patience.map_or(progress.deadline, |patience| clock::now() + patience);
             return;
         };
-        let came_home = self.write_part(sink.as_mut(), writes.clone(), progress);
+        let came_home = self.write_part(sink.writer(), writes.clone(), progress);
         self.target.forget_homes(pages_of(&writes));
         pages_of(&came_home).for_each(|pages| changed.note_arrived(local, pages));
         let mut unsent = self.target.unsent();
@@ -388,7 +388,7 @@ impl Pager {
             let send = |writes: Vec<_>| {
                 let writes =
                     if progress.failed.is_empty() { writes } else { self.target.without(&writes, &progress.failed) };
-                if writes.is_empty() { writes } else { self.write_part(sink.as_mut(), writes, progress) }
+                if writes.is_empty() { writes } else { self.write_part(sink.writer(), writes, progress) }
             };
             self.target
                 .write_back(blocks, &mut Outgoing::default(), |outgoing| outgoing.send_plain(send))

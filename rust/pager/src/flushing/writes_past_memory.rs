@@ -17,7 +17,7 @@ pub struct PlaceSink(pub Arc<Pager>);
 impl PageSink for PlaceSink {
     fn write(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
         let mut sink = self.0.sink.lock_unpoisoned();
-        let written = sink.as_mut().expect("an exclusive window has a sink").write(writes, deadline);
+        let written = sink.as_mut().expect("an exclusive window has a sink").writer().write(writes, deadline);
         written.inspect_err(|errors| self.0.target.refusing().note(errors))
     }
 
@@ -27,7 +27,7 @@ impl PageSink for PlaceSink {
 
     fn commit(&mut self, deadline: Instant) -> Result<(), Vec<FetchError>> {
         let mut sink = self.0.sink.lock_unpoisoned();
-        let committed = sink.as_mut().expect("an exclusive window has a sink").commit(deadline);
+        let committed = sink.as_mut().expect("an exclusive window has a sink").writer().commit(deadline);
         committed.inspect_err(|errors| self.0.target.refusing().note(errors))
     }
 }

@@ -3,7 +3,8 @@
 
 pub(crate) mod fetching;
 pub(crate) mod packed_slots;
-mod repacking;
+pub(crate) mod repacking;
+pub(crate) mod sink;
 pub(crate) mod slots;
 pub(crate) mod source;
 pub(crate) mod space_on_lenders;

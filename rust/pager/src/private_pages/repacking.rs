@@ -7,11 +7,12 @@
 //! * What if it is dropped? It has lost its slot then, and gets no new one.
 //! * What if a read of the old slot is in flight? It is marked as stale before that slot is used again.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
 use weft_page_io::codec::Compressor;
-use weft_page_io::page_source::{PAGE, PageRead, RUN_PAGES_MAX, Repacked};
+use weft_page_io::page_source::{PAGE, PageChannel, PageRead, RUN_PAGES_MAX};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Mapping;
 
@@ -22,8 +23,17 @@ use crate::private_pages::storing::PrivateSink;
 /// Pages in one step: 1 MiB. Its buffers are outside the budget.
 const STEP_PAGES: u64 = 256;
 
+/// What repacking needs of the window.
+pub(crate) trait Repacked {
+    /// Performs reads through a channel, and returns whether all succeeded. Zero pages are filled in.
+    fn read(&self, channel: Box<dyn PageChannel>, reads: Vec<PageRead>) -> bool;
+
+    /// Marks the reads of these pages that are in flight as stale.
+    fn invalidate(&self, pages: Vec<Range<u64>>);
+}
+
 impl PrivateSink {
-    /// See [`PageSink::repack`](weft_page_io::page_source::PageSink::repack).
+    /// Frees room by compressing pages that were written uncompressed. Returns whether there was work to do; `None` if it failed.
     pub(super) fn repack_some(&self, window: &dyn Repacked, deadline: Instant) -> Option<bool> {
         let plain = self.0.slots.lock_unpoisoned().next_plain(STEP_PAGES);
         let Some(&(first, _)) = plain.first() else { return Some(false) };

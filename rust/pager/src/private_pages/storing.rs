@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_page_io::FetchError;
-use weft_page_io::page_source::{PAGE, PageSink, Repacked};
+use weft_page_io::page_source::{PAGE, PageSink};
 use weft_paging::PAGE_BYTES;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
@@ -16,6 +16,20 @@ use crate::private_pages::space_on_lenders::PrivatePages;
 pub struct PrivateSink(pub Arc<PrivatePages>);
 
 impl PrivateSink {
+    /// A write follows. Pages that the program drops from now on must not be found with its content.
+    pub fn expect_write(&self) {
+        self.0.slots.lock_unpoisoned().begin_write();
+    }
+
+    /// Writes pages that are compressed already, each with its number. All of them arrive, or none.
+    pub(crate) fn write_compressed(&self, pages: &[(u64, &[u8])], deadline: Instant) -> Result<(), Vec<FetchError>> {
+        let mut packed = self.0.packing.lock_unpoisoned();
+        packed.clear();
+        pages.iter().for_each(|(page, compressed)| packed.push(*page, compressed));
+        let members: Vec<_> = packed.members().collect();
+        self.0.store(&members, true, |stored| self.write_packed(&packed, stored, deadline))
+    }
+
     /// Writes uncompressed pages to where they are `stored`.
     fn write_plain(
         &self,
@@ -49,56 +63,10 @@ impl PrivateSink {
 }
 
 impl PageSink for PrivateSink {
-    fn takes_pages(&self) -> bool {
-        self.0.has_room()
-    }
-
-    fn room_pages(&self) -> u64 {
-        self.0.room_pages()
-    }
-
-    fn is_short_of_room(&self) -> bool {
-        self.0.refusal().is_some()
-    }
-
-    fn refusal(&self) -> Option<String> {
-        self.0.refusal()
-    }
-
-    fn repack(&mut self, window: &dyn Repacked, deadline: Instant) -> Option<bool> {
-        if self.is_short_of_room() && self.0.is_nearly_full() {
-            self.repack_some(window, deadline)
-        } else {
-            Some(false)
-        }
-    }
-
-    fn expect_write(&self) {
-        self.0.slots.lock_unpoisoned().begin_write();
-    }
-
-    fn ask_for_room(&self) {
-        if !self.0.has_room() {
-            self.0.ask();
-        }
-    }
-
-    fn await_room(&self) -> bool {
-        self.0.await_room()
-    }
-
     fn write(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
         let pages = pages_in(writes);
         let members: Vec<_> = pages.chunks(1).collect();
         self.0.store(&members, false, |stored| self.write_plain(writes, stored, deadline))
-    }
-
-    fn write_compressed(&mut self, pages: &[(u64, &[u8])], deadline: Instant) -> Option<Result<(), Vec<FetchError>>> {
-        let mut packed = self.0.packing.lock_unpoisoned();
-        packed.clear();
-        pages.iter().for_each(|(page, compressed)| packed.push(*page, compressed));
-        let members: Vec<_> = packed.members().collect();
-        Some(self.0.store(&members, true, |stored| self.write_packed(&packed, stored, deadline)))
     }
 
     fn write_unflushed(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
