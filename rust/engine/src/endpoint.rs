@@ -120,9 +120,8 @@ impl Endpoint {
         let address = server.address();
         let mut greeting = Greeting { host: address.ip().to_string(), port: address.port(), ..Greeting::default() };
         // Without it everything still works, over TCP.
-        let owner = (config.ipc && listens)
-            .then(|| serve_endpoint(&identity, Arc::clone(&memory), &server, config.now_ms).ok())
-            .flatten();
+        let owner =
+            (config.ipc && listens).then(|| serve_endpoint(&identity, Arc::clone(&memory), &server).ok()).flatten();
         let watch = if config.ipc { Watch::new(config.now_ms).ok().map(Arc::new) } else { None };
         if let Some(owner) = &owner {
             memory.add_withdrawer(owner.withdrawing());

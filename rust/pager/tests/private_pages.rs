@@ -8,9 +8,7 @@ use std::thread;
 
 use weft_page_io::page_source::{Completion, PageChannel, PageRead, PageSink, PageSource};
 use weft_page_io::{BlockingReader, Reactor};
-use weft_pager::{
-    LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, PrivateSink, PrivateSource, Readahead, RegionMode,
-};
+use weft_pager::{LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, PrivateSink, PrivateSource, Readahead};
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
 

@@ -24,6 +24,7 @@ mod recent_blocks;
 pub mod residency;
 pub mod statistics;
 pub mod stripes_and_bands;
+pub mod temporary_regions;
 pub mod tier_admission;
 pub mod tier_size;
 pub mod touch_order;

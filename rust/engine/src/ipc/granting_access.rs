@@ -23,7 +23,6 @@ use crate::registered_buffers::Memory;
 /// Decides access to an endpoint's buffers, and to the extents of its server.
 struct Owned {
     identity: Arc<Identity>,
-    now_ms: fn() -> u64,
     memory: Arc<Memory>,
     extents: Extents,
 }
@@ -32,17 +31,12 @@ struct Owned {
 ///
 /// # Errors
 /// No UNIX sockets, or out of descriptors or threads.
-pub fn serve_endpoint(
-    identity: &Arc<Identity>,
-    memory: Arc<Memory>,
-    server: &Arc<Server>,
-    now_ms: fn() -> u64,
-) -> io::Result<IpcServer> {
+pub fn serve_endpoint(identity: &Arc<Identity>, memory: Arc<Memory>, server: &Arc<Server>) -> io::Result<IpcServer> {
     let mut random = [0u8; 16];
     weft_sys::random::fill(&mut random)?;
     let name = format!("weft-{:032x}", u128::from_le_bytes(random));
     let extents = Extents(Arc::clone(server));
-    let owned = Owned { identity: Arc::clone(identity), now_ms, memory, extents };
+    let owned = Owned { identity: Arc::clone(identity), memory, extents };
     IpcServer::start(move || vec![name.clone()], identity.incarnation, owned, server)
 }
 
@@ -61,18 +55,8 @@ impl AccessPolicy for Owned {
         let asked = AttachRequest::decode(record)?;
         let (writer, epoch, grant) =
             decode_opening(asked.opening).map_err(|cause| Refusal::new(Code::GrantForged, cause.to_string()))?;
-        let grant = self
-            .identity
-            .keyring
-            .verify(grant)
-            .map_err(|_| Refusal::new(Code::GrantForged, "the grant was not signed with this cluster's secret"))?;
+        let grant = self.extents.0.verify_grant(grant)?;
         let Some(buffer) = buffer_of(&grant.region_id) else { return self.extents.examine(record) };
-        if grant.cluster_id != self.identity.cluster_id {
-            return Err(Refusal::new(Code::WrongCluster, "the grant belongs to another cluster"));
-        }
-        if (self.now_ms)() >= grant.expires_at_ms {
-            return Err(Refusal::new(Code::GrantExpired, "the advert has expired; ask its owner for another"));
-        }
         if asked.life != self.identity.incarnation {
             return Err(lost());
         }

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 
 use weft_page_io::FetchError;
 use weft_page_io::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
-use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
+use weft_paging::temporary_regions::next_region_pages;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
@@ -34,11 +34,8 @@ const BATCH_PAGES: u64 = STAGED_BLOCKS as u64 * BLOCK_PAGES;
 const RESERVED_PAGES: u64 = BLOCK_PAGES;
 /// The places are nearly full with fewer free slots than this.
 const NEARLY_FULL_PAGES: u64 = 4 * BATCH_PAGES;
-/// A place is half as large as all before it, within these limits. So little is reserved in vain, and none takes long to make.
-const PLACE_PAGES_MIN: u64 = (64 << 20) / PAGE_BYTES;
-const PLACE_PAGES_MAX: u64 = (1 << 30) / PAGE_BYTES;
-/// Each place has its own lease and connections, so those of a very large window are this part of all before them.
-const LARGE_PLACE_PART: u64 = 16;
+/// A place is half as large as all before it.
+const PLACE_PART: u64 = 2;
 /// How long the evictor waits for a place that a thread of this process makes. That thread may need a lock, such as Python's,
 /// of a thread whose fault waits for room.
 const PLACE_PATIENCE: Duration = Duration::from_secs(1);
@@ -94,7 +91,7 @@ impl PrivatePages {
         }
         let slots = self.slots.lock_unpoisoned();
         let missing = slots.window_pages() - slots.count();
-        (!request.is_closed).then(|| next_place_pages(slots.count()).min(missing))
+        (!request.is_closed).then(|| next_region_pages(slots.count(), PLACE_PART, BATCH_PAGES).min(missing))
     }
 
     /// Adds a place of `pages`, which nothing else uses.
@@ -139,7 +136,7 @@ impl PrivatePages {
     /// Whether a batch of pages can be stored. Asks for another place while half of one is still free.
     pub(crate) fn has_room(&self) -> bool {
         let (room, count) = (self.room_pages(), self.slots.lock_unpoisoned().count());
-        if count > 0 && room < next_place_pages(count) / 2 {
+        if count > 0 && room < next_region_pages(count, PLACE_PART, BATCH_PAGES) / 2 {
             self.ask();
         }
         room >= BATCH_PAGES
@@ -304,25 +301,4 @@ fn check_room(slots: &Slots, count: usize) -> Result<(), Vec<FetchError>> {
     }
     let detail = "the remote memory of this window is full".to_owned();
     Err(vec![FetchError { node: "here".to_owned(), code: "internal", detail, temporary: true }])
-}
-
-/// The size of the place that follows places of `pages` together.
-fn next_place_pages(pages: u64) -> u64 {
-    (pages / 2).clamp(PLACE_PAGES_MIN, PLACE_PAGES_MAX).max(pages / LARGE_PLACE_PART).next_multiple_of(BATCH_PAGES)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn places_are_few_and_reserve_little_in_vain() {
-        let (mut pages, mut places) = (0, 0);
-        while pages < (1 << 40) / PAGE_BYTES {
-            let next = next_place_pages(pages);
-            assert!(next <= PLACE_PAGES_MAX.max(pages / 15), "{next} after {pages}");
-            (pages, places) = (pages + next, places + 1);
-        }
-        assert!(places < 100, "{places} places for 1 TiB");
-    }
 }

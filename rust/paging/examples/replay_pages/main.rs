@@ -5,15 +5,17 @@
 //! one, which knows the future. With read-ahead it also prints how many pages were fetched. With a compressed tier it
 //! prints the seconds of waiting.
 
+mod fifo;
 mod tier;
 
 use std::collections::BinaryHeap;
 use std::env;
 use std::fs;
 
-use weft_paging::eviction::{EvictionPolicy, FarthestFirst, Fifo};
+use weft_paging::eviction::{EvictionPolicy, FarthestFirst};
 use weft_paging::readahead::{DenseReadahead, NoReadahead, Prefetcher, Touch, WINDOW_PAGES_MAX};
 
+use crate::fifo::Fifo;
 use crate::tier::Spared;
 
 /// Shares of the pages that are in local memory, in percent.

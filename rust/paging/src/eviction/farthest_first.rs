@@ -155,7 +155,7 @@ impl EvictionPolicy for FarthestFirst {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::eviction::SecondChance;
+    use crate::eviction::second_chance::SecondChance;
 
     const BLOCKS: u32 = 4096;
 

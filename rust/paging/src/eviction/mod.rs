@@ -6,14 +6,12 @@
 mod arrival_order;
 mod block_set;
 mod farthest_first;
-mod fifo;
 mod refaults;
+#[cfg(test)]
 mod second_chance;
 mod walk_detection;
 
 pub use farthest_first::FarthestFirst;
-pub use fifo::Fifo;
-pub use second_chance::SecondChance;
 
 /// An eviction policy. It knows a block from the arrival of a page until it names the block.
 pub trait EvictionPolicy: Send {
@@ -39,6 +37,7 @@ pub trait EvictionPolicy: Send {
 
 #[cfg(test)]
 mod tests {
+    use super::second_chance::SecondChance;
     use super::*;
     use crate::residency::{BLOCK_PAGES, Residency};
 
@@ -77,20 +76,17 @@ mod tests {
         let each = |trace: &dyn Fn() -> Box<dyn Iterator<Item = u64>>| {
             let blocks = PAGES / BLOCK_PAGES;
             [
-                faults(&mut Fifo::default(), trace(), PAGES / 2),
                 faults(&mut SecondChance::default(), trace(), PAGES / 2),
                 faults(&mut FarthestFirst::new(blocks), trace(), PAGES / 2),
             ]
         };
         // In order of arrival, each page of a loop longer than the room leaves just before it is needed.
-        let [fifo, second_chance, farthest_first] = each(&|| Box::new(in_order()));
-        assert_eq!([fifo, second_chance], [12_288, 12_288]);
+        let [second_chance, farthest_first] = each(&|| Box::new(in_order()));
+        assert_eq!(second_chance, 12_288);
         assert!(farthest_first < 11_000, "what lies ahead of the walk stays: {farthest_first}");
-        let [fifo, second_chance, farthest_first] = each(&|| Box::new(hot_and_walk()));
-        assert!(second_chance <= fifo, "second chance keeps the hot pages: {second_chance} faults, fifo {fifo}");
-        assert!(farthest_first < second_chance, "so do pages beside it: {farthest_first}, {second_chance}");
-        let [fifo, second_chance, farthest_first] = each(&|| Box::new(random()));
-        assert!(second_chance.abs_diff(fifo) < fifo / 4, "without a pattern they are alike: {second_chance}, {fifo}");
-        assert!(farthest_first.abs_diff(fifo) < fifo / 4, "so is the third: {farthest_first}, {fifo}");
+        let [second_chance, farthest_first] = each(&|| Box::new(hot_and_walk()));
+        assert!(farthest_first < second_chance, "the hot pages stay: {farthest_first}, {second_chance}");
+        let [second_chance, farthest_first] = each(&|| Box::new(random()));
+        assert!(farthest_first.abs_diff(second_chance) < second_chance / 4, "without a pattern they are alike");
     }
 }

@@ -1,4 +1,4 @@
-//! The policy that evicts what arrived first, unless more of its block arrived since.
+//! The baseline of the tests: a policy that evicts what arrived first, unless more of its block arrived since.
 //!
 //! A block of which pages keep arriving is in use, and so are probably its other pages. It goes to the end of the queue
 //! once for every time it is passed over.

@@ -7,13 +7,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_paging::PAGE_BYTES;
+use weft_paging::temporary_regions::next_region_pages;
 
 const CHUNK_SECTORS: u32 = 64;
-/// A region is a quarter as large as all others, within these limits. So little is reserved in vain, and none takes long to create.
-const REGION_SECTORS_MIN: u64 = (64 << 20) / PAGE_BYTES;
-const REGION_SECTORS_MAX: u64 = (1 << 30) / PAGE_BYTES;
-/// Each region has its own lease and connections, so those of a very large job are this part of all others.
-const LARGE_REGION_PART: u64 = 16;
 
 /// A page of remote memory. The numbers of a released region are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,11 +144,9 @@ impl Sectors {
     }
 }
 
+/// A region is a quarter as large as all others.
 fn next_region_sectors(capacity: u64) -> u64 {
-    (capacity / 4)
-        .clamp(REGION_SECTORS_MIN, REGION_SECTORS_MAX)
-        .max(capacity / LARGE_REGION_PART)
-        .next_multiple_of(1024)
+    next_region_pages(capacity, 4, 1024)
 }
 
 #[cfg(test)]

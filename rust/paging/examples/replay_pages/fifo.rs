@@ -1,15 +1,14 @@
 //! The policy that evicts what arrived first.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
-use super::EvictionPolicy;
-use super::block_set::BlockSet;
+use weft_paging::eviction::EvictionPolicy;
 
 /// First in, first out.
 #[derive(Debug, Default)]
 pub struct Fifo {
     queue: VecDeque<u32>,
-    queued: BlockSet,
+    queued: HashSet<u32>,
 }
 
 impl EvictionPolicy for Fifo {
@@ -21,7 +20,7 @@ impl EvictionPolicy for Fifo {
 
     fn next(&mut self) -> Option<u32> {
         let block = self.queue.pop_front()?;
-        self.queued.remove(block);
+        self.queued.remove(&block);
         Some(block)
     }
 }
