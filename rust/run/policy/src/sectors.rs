@@ -170,7 +170,7 @@ mod tests {
         let (mut sectors, taken) = filled(200_000);
         taken.into_iter().skip(10).for_each(|sector| sectors.release(sector));
         while sectors.remove_surplus().is_some() {}
-        assert_eq!((sectors.capacity(), sectors.wanted_bytes()), (REGION_SECTORS_MIN, None));
+        assert_eq!((sectors.capacity(), sectors.wanted_bytes()), (next_region_sectors(0), None));
     }
 
     #[test]
