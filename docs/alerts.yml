@@ -1,4 +1,4 @@
-# Prometheus alert rules; see monitoring.md. Each cluster is one scrape job, whose name starts with "weft".
+# Prometheus alert rules; see reference/nodes.md. Each cluster is one scrape job, whose name starts with "weft".
 # The rules drop the instance label, so an alert keeps its identity when another coordinator becomes the writer.
 groups:
   - name: weft

@@ -45,8 +45,10 @@ _OLD_SPELLING = re.compile(r"(\w*timeout|patience|lasts)_m?s")
 def _add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
     if page == root_doc:
         source[0] += "\n" + Path(__file__).with_name("navigation.md").read_text()
-    elif page == "docs/decisions/README":
-        source[0] += "\n```{toctree}\n:hidden:\n:glob:\n\n*\n```\n"
+    elif page.startswith("docs/") and page.endswith("/README"):
+        # The sidebar lists the pages of a folder in the order of its index.
+        links = re.findall(r"\]\(([\w-]+|\w+/README)\.md[#)]", source[0])
+        source[0] += "\n```{toctree}\n:hidden:\n\n" + "\n".join(dict.fromkeys(links)) + "\n```\n"
 
 
 def _plain_signature(_app: Sphinx, kind: str, _name: str, thing: Any, *_rest: object) -> tuple[str, None] | None:

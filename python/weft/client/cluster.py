@@ -190,6 +190,28 @@ class Cluster(Session):
         A `.npy` file becomes an `Array`. Parquet and Arrow IPC become a shared Arrow table, and safetensors and `.npz`
         a shared dict.
 
+        Each load lists its folder again, so it sees what other clients have written. Names that begin with `.` or `_`
+        are ignored, except for folders named `_key=value`.
+
+        A model is the first of these that exists at the folder's top level. The first two steps are those of
+        Transformers. To load something else, pass its file or its index.
+
+        1. The file that `transformers_weights` names in `config.json`.
+        2. `model.safetensors`, then `model.safetensors.index.json`, then the same for `diffusion_pytorch_model`.
+        3. The only index, such as that of the variant `fp16`.
+        4. All `.safetensors` files.
+
+        A table consists of all Parquet files below the folder, whatever their suffixes. They are in the order of their
+        paths, as in pyarrow, so Dask's `part.10` precedes `part.2`.
+
+        - A column has the widest type of all parts, and is null where a part lacks it.
+        - Folders named `key=value` add a column to the parts that lack it. It holds integers if the values are distinct
+          32-bit integers, and otherwise strings.
+        - Of a Delta Lake table or the output of Spark's streaming, only the files of the current version are loaded.
+          Deletion vectors, column mapping and v2 checkpoints are refused.
+        - An Iceberg or Hudi table is refused if it has outdated or uncommitted files, or row-level deletes. So is an
+          Iceberg table with renamed or dropped columns. Read such a table with its own library, and pass it to `share`.
+
         Args:
             source: A path or an fsspec URL.
             name: It appears only when everything is loaded. Default: the file's name without its suffix.
@@ -285,6 +307,22 @@ class Cluster(Session):
 
     def share(self, name: str, value: object, *, replicas: int = 1, allow_pickle: bool = False) -> None:
         """Copy a value into cluster memory, and publish it. It replaces an earlier one atomically.
+
+        `shared` returns each type as follows:
+
+        - NumPy arrays and scalars of fixed-size dtypes: read-only, in C order, with the dtype's metadata. Without
+          `allow_pickle`, a subclass of a scalar type becomes its base type, with a `RuntimeWarning`.
+        - Arrow tables, record batches and arrays; Polars frames and series: one chunk per column, with metadata and
+          sorted flags. Requires `pyarrow` 15 or later.
+        - pandas frames, series and indexes: read-only, with `attrs` and `flags`. Object and `string[python]` columns
+          load eagerly. Categorical, nullable and Arrow-backed columns load on demand; other extension types may load
+          eagerly. Only Arrow-backed columns require `pyarrow`.
+        - Dense PyTorch tensors: plain CPU tensors, as after `detach()`: without `grad` and `requires_grad`, and not a
+          `Parameter`. Tied weights stay tied. Writes are private to the process. Not usable in a forked child.
+        - `dict`, `OrderedDict`, `list`, `tuple`, `str`, `bytes`, numbers, `None`, `date`, `Decimal`: the same type,
+          loaded eagerly.
+        - Anything else, including subclasses, containers that contain themselves, and third-party Arrow extension
+          types: requires `allow_pickle=True` in both `share` and `shared`.
 
         Args:
             name: The name for `shared` and `delete`.

@@ -42,6 +42,10 @@ class Array(ArrayReductions):
     and processes may do both at once. The handle is small, and can be pickled or inherited by a forked worker.
     Reductions take NumPy's arguments. They and comparisons work in blocks, while arithmetic reads the whole array.
 
+    A reduction of up to one block (32 MiB) gives exactly NumPy's result. In a larger array, floating-point sums are
+    accumulated in float64 or wider, and rounded to the result's dtype at the end. Their error is at most that of
+    NumPy's float64 sum of a block, plus `2**-53` of the sum of magnitudes for each block, plus that rounding.
+
     >>> x = cluster.array("counts", data=[[1, 2], [3, 4]])
     >>> x[0, 1] = 9
     >>> x.sum(axis=0)
