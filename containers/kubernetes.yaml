@@ -1,4 +1,4 @@
-# A coordinator, and a node on each machine. It needs a secret first: see docs/kubernetes.md.
+# A coordinator, and a node on each machine. It needs a secret first: see docs/recipes/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:

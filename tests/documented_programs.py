@@ -17,13 +17,17 @@ from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-README_PAGES = (ROOT / "README.md", ROOT / "docs" / "arrays.md", ROOT / "docs" / "shared-values.md")
+README_PAGES = (ROOT / "README.md", *(ROOT / "docs" / "reference" / name for name in ("arrays.md", "regions.md")))
 PROGRAM = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 DEADLINE_S = 90.0
 ROLES = {"send-buffers-between-programs": ("receiver", "sender")}
 """Recipes that run twice at the same time, with these arguments. The second starts when the first has printed."""
-ENGINES = ("use-arrays-with-pytorch", "use-arrays-with-ray")
-"""Recipes that `make test-arrays` runs, on machines without a route out."""
+ENGINES = ("import torch\nfrom torch", "import ray\n")
+"""Programs with these lines are run by `make test-arrays`, on machines without a route out."""
+
+
+def needs_engine(program: str) -> bool:
+    return any(lines in program for lines in ENGINES)
 
 
 def start(*command: str | Path) -> subprocess.Popen[str]:
@@ -68,7 +72,7 @@ def cluster(folder: Path, *, keeps_bytecode: bool = False) -> Iterator[None]:
 def run_readme() -> Iterator[str]:
     programs = [program for page in README_PAGES for program in PROGRAM.findall(page.read_text())]
     for number, program in enumerate(programs, start=1):
-        name = f"program {number} of the README and the pages on arrays"
+        name = f"program {number} of the README and the pages on arrays and regions"
         expected = re.findall(r"print\(.*\)\s+# (\S+)", program)
         printed = finish(name, start(sys.executable, "-c", program)).split()
         assert printed == expected, f"{name} printed {printed}, and its comments say {expected}"
@@ -77,9 +81,9 @@ def run_readme() -> Iterator[str]:
 
 def run_recipes() -> Iterator[str]:
     for page in sorted((ROOT / "docs" / "recipes").glob("*.md")):
-        if page.stem in ENGINES:
-            continue
         for number, program in enumerate(PROGRAM.findall(page.read_text()), start=1):
+            if needs_engine(program):
+                continue
             name, path = f"program {number} of {page.name}", Path("recipe.py")
             path.write_text(program)
             if (roles := ROLES.get(page.stem)) is None:

@@ -13,7 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.process.manual.test_documentation import BLOCK
+from tests.house.pages import BLOCK
 from tests.process.ordinary_user import as_ordinary_user
 
 VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
@@ -77,18 +77,15 @@ def check(wheel: Path, version: str) -> None:
 
 
 def check_documented_commands(wheel: Path) -> None:
-    """Install the wheel with the commands of the README and of the manual, each in an empty home directory."""
-    for page in ("README.md", "docs/install.md"):
-        [text] = [text for _, text in BLOCK.findall((ROOT / page).read_text()) if "python3 -m venv" in text]
-        commands = text.removeprefix("make wheel && ")
-        with tempfile.TemporaryDirectory() as home:
-            Path(home, "dist").mkdir()
-            for folder in (home, Path(home, "dist")):
-                shutil.copy(wheel, folder)
-            # Only the shell's ~ moves, so that pip keeps its configuration.
-            script = f"cd {home}\n{commands.replace('~', home)}\nweft --help >&2; command -v weft"
-            assert run("sh", "-ec", script).endswith(f"{home}/weft/bin/weft")
-        print(f"{page}: its installation commands work", flush=True)
+    """Install the wheel with the commands of the first guide, in an empty home directory."""
+    guide = (ROOT / "docs" / "guide" / "start.md").read_text()
+    [commands] = [text for _, text in BLOCK.findall(guide) if "python3 -m venv" in text]
+    with tempfile.TemporaryDirectory() as home:
+        shutil.copy(wheel, home)
+        # Only the shell's ~ moves, so that pip keeps its configuration.
+        script = f"{commands.replace('~', home)}\nweft --help >&2; command -v weft"
+        assert run("sh", "-ec", script).endswith(f"{home}/weft/bin/weft")
+    print("the guide's installation commands work", flush=True)
 
 
 def main(wheel: str, *versions: str) -> int:

@@ -42,7 +42,7 @@ def text(value: str) -> bytes:
 
 
 def committee_digest(record: CommitteeRecord) -> bytes:
-    """Compute the digest as docs/receipts.md specifies it."""
+    """Compute the digest as docs/reference/receipts.md specifies it."""
     data = b"weft committee/1\0" + bytes.fromhex(record.log_id) + length(record.epoch) + length(record.threshold)
     data += bytes.fromhex(record.group_key) + length(len(record.members))
     data += b"".join(bytes.fromhex(member.public_key) + text(member.address) for member in record.members)

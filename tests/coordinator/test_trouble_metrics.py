@@ -106,13 +106,13 @@ async def test_rules_use_existing_metrics_and_are_tested_and_documented(client: 
     known = set(re.findall(r"# HELP (\w+)", client.coordinator.metrics.text()))
     assert set(re.findall(r"weft_\w+", rules)) <= known
     assert [prefix for prefix in WRITER_ONLY if not any(name.startswith(prefix) for name in known)] == []
-    for path in (RULE_TESTS, DOCS / "monitoring.md"):
+    for path in (RULE_TESTS, DOCS / "reference" / "nodes.md"):
         assert set(re.findall(r"Weft[A-Z]\w+", path.read_text())) == set(re.findall(r"alert: (\w+)", rules))
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool (on Debian: apt-get install prometheus)")
 def test_promtool_accepts_rules_and_documented_configuration(tmp_path: Path) -> None:
-    configuration = (DOCS / "monitoring.md").read_text().split("```yaml\n")[1].split("```")[0]
+    configuration = (DOCS / "reference" / "nodes.md").read_text().split("```yaml\n")[1].split("```")[0]
     (tmp_path / "prometheus.yml").write_text(configuration)
     (tmp_path / "weft-token").write_text("token")
     shutil.copy(DOCS / "alerts.yml", tmp_path)

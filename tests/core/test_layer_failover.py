@@ -170,5 +170,5 @@ def test_active_layer_for_each_standing() -> None:
 
 
 def test_documentation_has_current_table() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "availability.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "availability.md").read_text()
     assert "\n".join(draw()) in page

@@ -23,7 +23,7 @@ from weft.model.ids import Incarnation, NodeId
 from weft.model.node import Capabilities, EngineHost, Node, NodeStatus, StorageHost
 
 A = NodeId("a")
-PAGE = Path(__file__).parents[2] / "docs" / "reference" / "node-states.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "nodes.md"
 J, N, S, D, X, G = Standing
 """joining, online, suspect, draining, offline, gone"""
 

@@ -1,4 +1,4 @@
-"""Runs the commands and the unit of `docs/systemd.md` under a real systemd, in a guest (`make test-systemd`).
+"""Runs the commands and the unit of `docs/recipes/systemd.md` under a real systemd, in a guest (`make test-systemd`).
 
 It replaces /etc and starts a second init system, so it is not meant for a real machine.
 """
@@ -25,7 +25,9 @@ mount --make-rshared /  # As on a host. Services get their credentials by mount 
 exec /lib/systemd/systemd --show-status=no --log-level=err
 """
 INIT = ("unshare", "--pid", "--fork", "--mount-proc", "sh", "-ec", BOOT)
-INSTALL, JOIN = (line.partition("#")[0] for line in block("systemd.md", "sh", "weft service install").splitlines())
+INSTALL, JOIN = (
+    line.partition("#")[0] for line in block("recipes/systemd.md", "sh", "weft service install").splitlines()
+)
 
 
 class System:
@@ -93,14 +95,14 @@ def service_survives_a_reboot() -> None:
 
 
 def service_joins_a_standalone_coordinator() -> None:
-    Path("/etc/systemd/system/weft-coordinator.service").write_text(block("systemd.md", "ini", "[Unit]"))
+    Path("/etc/systemd/system/weft-coordinator.service").write_text(block("recipes/systemd.md", "ini", "[Unit]"))
     with booted() as system:
         system.run("chmod 755 /root")  # The service's user must reach Python, which may be installed there.
-        system.run(block("systemd.md", "sh", "openssl rand"))
+        system.run(block("recipes/systemd.md", "sh", "openssl rand"))
         system.wait_for("/busybox wget -q -O - http://127.0.0.1:8080/health")
         system.run(JOIN.replace("SECRET@HOST", '"$(cat /etc/weft/secret)@127.0.0.1"'))
         assert "encryption: off" in system.run("weft encryption")
-        system.run(block("systemd.md", "sh", "weft encryption on"))
+        system.run(block("recipes/systemd.md", "sh", "weft encryption on"))
         assert "encryption: on" in system.run("weft encryption")
 
 

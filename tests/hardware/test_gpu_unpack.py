@@ -56,5 +56,5 @@ def test_documented_reader_fills_device_memory(unpack: gpu.GpuUnpack) -> None:
         handle, size = connection.open_advert(shared.advert)
         buffer, target = pinned(unpack, size)
         given = {"connection": connection, "handle": handle, "tensor": (int(buffer.handle), size)}
-        exec(documented_block("tcpx.md", "python", "GpuReader"), given)
+        exec(documented_block("reference/transfers.md", "python", "GpuReader"), given)
         assert bytes(target) == shared.content.tobytes()

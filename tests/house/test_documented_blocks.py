@@ -1,31 +1,37 @@
-"""Every code block of the README, guides and recipes is run by a test, or is listed in `documented_blocks.toml`.
+"""Every code block of the README and of docs/ is run by a test, or is listed in `documented_blocks.toml`.
 
-`tests/process/manual/test_documentation.py` runs the Python blocks of the README and guides, and their `weft` commands.
-`tests/documented_programs.py` runs the Python blocks of the recipes. Blocks marked `text` or `mermaid` are output or
-diagrams. The commands in `figures.md` are benchmarks, not examples.
+`tests/process/manual/test_guides.py` replays the guides' transcripts, and `tests/documented_programs.py` runs the
+Python blocks of the recipes. `tests/process/manual/test_documentation.py` runs the Python blocks of the other pages,
+and their `weft` commands. Blocks marked `text` or `mermaid` are output or diagrams.
 """
 
 import re
 import shlex
-import tomllib
 from pathlib import Path
 
 import click
 import pytest
 
-from tests.documented_programs import ENGINES
+from tests.documented_programs import needs_engine
+from tests.house import pages
+from tests.house.pages import BENCHMARKS, BLOCK, GUIDES, LISTED, RECIPES, ROOT, listed_for
 from tests.house.test_original_lines import exists
-from tests.process.manual.test_documentation import BLOCK, DOCUMENTS, GUESTS, NEED_MORE, RECEIPTS, ROOT
+from tests.process.manual.test_documentation import DOCUMENTS, GUESTS, RECEIPTS, snippets_of
+from tests.process.manual.transcripts import steps_of
 from weft.cli.__main__ import weft as weft_command
 
-PAGES = [page for page in (*DOCUMENTS, *sorted((ROOT / "docs" / "recipes").glob("*.md"))) if page.stem != "figures"]
-LISTED: dict[str, dict[str, list[str]]] = tomllib.loads(Path(__file__).with_name("documented_blocks.toml").read_text())
+PAGES = [page for page in pages.PAGES if page != BENCHMARKS]
 SHELL = ("", "sh")
+NOT_EXAMPLES = ("text", "mermaid", "{eval-rst}")
+EXECUTED_MIN = 148
+"""Raise this as the manual grows. Lower it only if examples were removed on purpose."""
 
 
 def is_run_by_default(page: Path, language: str, text: str) -> bool:
+    if page in GUIDES:
+        return language in ("console", "pycon")
     if language == "python":
-        return page.name not in NEED_MORE and page.stem not in ENGINES
+        return not needs_engine(text) if page in RECIPES else text in snippets_of(page)
     only_weft = all(line.startswith(("weft ", "#")) for line in text.splitlines() if line)
     return not language and only_weft and page in DOCUMENTS and page not in (GUESTS, RECEIPTS)
 
@@ -46,16 +52,28 @@ def unknown_words(words: list[str]) -> list[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_every_block_is_run_or_listed(page: Path) -> None:
-    listed = LISTED.get(str(page.relative_to(ROOT)), {})
+    listed = listed_for(page)
     others = [
         text
         for language, text in BLOCK.findall(page.read_text())
-        if language not in ("text", "mermaid") and not is_run_by_default(page, language, text)
+        if language not in NOT_EXAMPLES and not is_run_by_default(page, language, text)
     ]
     unlisted = [text for text in others if not any(key in text for key in listed)]
     assert unlisted == [], "run these blocks in a test, and add them to documented_blocks.toml"
     ambiguous = [key for key in listed if sum(key in text for text in others) != 1]
     assert ambiguous == [], "each entry of documented_blocks.toml must match exactly one block"
+
+
+def test_no_fewer_examples_run_than_before() -> None:
+    by_default = sum(is_run_by_default(page, *block) for page in PAGES for block in BLOCK.findall(page.read_text()))
+    by_own_test = sum(check == "run" for entries in LISTED.values() for check, _ in entries.values())
+    assert by_default + by_own_test >= EXECUTED_MIN
+
+
+def test_every_transcript_of_a_guide_is_replayed() -> None:
+    for guide in GUIDES:
+        prompts = re.findall(r"^(?:>>>|(?:\[\w+\])?\$) ", guide.read_text(), re.MULTILINE)
+        assert len(list(steps_of(guide.read_text()))) == len(prompts), guide.name
 
 
 def test_listed_tests_exist() -> None:

@@ -2,15 +2,14 @@
 
 import re
 import tomllib
-from pathlib import Path
 
 import click
 
 from tests.house.makefiles import MAKEFILES
+from tests.house.pages import BENCHMARKS, BLOCK, DOCS, GUIDES, PAGES, RECIPES, ROOT
 from weft import __version__
 from weft.cli.__main__ import weft as weft_command
 
-ROOT = Path(__file__).parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), ROOT / "benches" / "README.md", *(ROOT / "docs").rglob("*.md")])
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
@@ -50,7 +49,7 @@ def test_every_command_in_readme_exists() -> None:
 
 
 def test_readme_quotes_figures_as_they_are() -> None:
-    table = (ROOT / "docs" / "figures.md").read_text().partition("\n| Job ")[2].partition("\n\n")[0]
+    table = BENCHMARKS.read_text().partition("\n| Job ")[2].partition("\n\n")[0]
     headings, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in f"| Job {table}".splitlines())
     figures = {f"{row[0]}, {heading}": cell for row in rows for heading, cell in zip(headings, row, strict=True)}
     bars = dict(re.findall(r'aria-label="([^"]+)">([^<]+)<', (ROOT / "docs" / "real-jobs.svg").read_text()))
@@ -61,12 +60,33 @@ def test_readme_quotes_figures_as_they_are() -> None:
     quoted = set(re.findall(r"(\d+\.\d+)x", text))
     assert quoted, "README no longer quotes the headline figures"
     means = {cell for name, cell in figures.items() if name.startswith("geometric mean, ")}
-    assert quoted <= means, "README's figures are not the geometric means of docs/figures.md"
+    assert quoted <= means, "README's figures are not the geometric means of docs/reference/benchmarks.md"
 
 
-def test_measurements_are_only_in_figures() -> None:
-    for page in sorted({*(ROOT / "docs").glob("*.md")} - {ROOT / "docs" / "figures.md"}):
-        assert not re.search(r"\d (µs|GB/s)\b", page.read_text()), f"{page.name}: put what was measured into figures.md"
+def test_measurements_are_only_in_benchmarks() -> None:
+    for page in PAGES:
+        if page != BENCHMARKS and page.parent.name != "decisions":
+            assert not re.search(r"\d (µs|GB/s)\b", page.read_text()), f"{page.name}: move figures to benchmarks.md"
+
+
+def test_every_page_is_in_the_index_of_its_folder() -> None:
+    assert [page.name for page in PAGES if page.parent == DOCS] == [], "move these into a folder of docs/"
+    for page in PAGES:
+        if page.name != "README.md":
+            index = ROOT / "README.md" if page in GUIDES else page.with_name("README.md")
+            assert page in {index.parent / name for name, _ in LINK.findall(index.read_text())}, page.name
+
+
+def test_reading_path_does_not_link_to_internals() -> None:
+    for page in (ROOT / "README.md", *GUIDES, *RECIPES):
+        assert [name for name, _ in LINK.findall(page.read_text()) if "internals/" in name] == [], page.name
+
+
+def test_headings_of_a_page_differ() -> None:
+    """A link to a repeated heading would always lead to the first."""
+    for page in PAGES:
+        headings = HEADING.findall(BLOCK.sub("", page.read_text()))
+        assert len(headings) == len(set(headings)), page.name
 
 
 def test_every_named_file_exists() -> None:
@@ -84,7 +104,7 @@ def test_packages_have_one_version() -> None:
 
 
 def test_every_decision_is_in_the_index() -> None:
-    folder = ROOT / "docs" / "decisions"
+    folder = DOCS / "internals" / "decisions"
     index = (folder / "README.md").read_text()
     titles = {path.name: HEADING.findall(path.read_text())[0] for path in folder.glob("0*.md")}
     assert titles

@@ -5,14 +5,14 @@
 
 import builtins
 import re
-from pathlib import Path
 
 import weft
+from tests.house.pages import PAGES, ROOT
 from tests.house.public_calls import CALLS, REFERENCE
 
-ROOT = Path(__file__).parents[2]
-PATTERNS = ("README.md", "docs/*.md", "docs/recipes/*.md", "examples/**/*.py")
-GUIDES = "\n".join(path.read_text() for pattern in PATTERNS for path in ROOT.glob(pattern))
+GENERATED = ("errors", "variables")
+MANUAL = [page for page in PAGES if page.parent.name != "decisions" and page.stem not in GENERATED]
+GUIDES = "\n".join(path.read_text() for path in (*MANUAL, *ROOT.glob("examples/**/*.py")))
 USED = set(re.findall(r"(?:[.`]|\b(?=[A-Z]))(\w+)\(", GUIDES))
 """Matched by name, so a guide that calls `x.read(` uses every method `read`."""
 WITHOUT_ERRORS = {
@@ -23,6 +23,9 @@ WITHOUT_ERRORS = {
 EXCEPTIONS = {
     "Advert": "native; `Registration.advertise` has its error and its example",
     "Advert.encode": "the same",
+    "Client.place_job": "an example would need an inference engine; the reference of engines has one",
+    "Client.end_job": "the same",
+    "PagerHandle.stop": "only the reference names it; the examples use `with`",
     "Cluster": "programs call `connect`; the guide's call is that of `weft.testing`",
     "GpuReader": "an example would need a GPU",
     "GpuReader.read": "the same",

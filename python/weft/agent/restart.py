@@ -10,7 +10,7 @@
 
 The last message decides. The old process serves again unless it has sent it, and the new one changes nothing until it
 has received it, so at most one of them serves. If that one is killed, the memory is lost as in any crash.
-`docs/decisions/0037-lender-restart.md` has the reasons.
+`docs/internals/decisions/0037-lender-restart.md` has the reasons.
 """
 
 import asyncio

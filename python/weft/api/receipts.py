@@ -109,7 +109,7 @@ class CommitteeBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class PeerMessage(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An authenticated message between coordinators, in base64. docs/receipts.md describes it."""
+    """An authenticated message between coordinators, in base64. docs/reference/receipts.md describes it."""
 
     envelope: str
 

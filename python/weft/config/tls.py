@@ -4,7 +4,8 @@
     WEFT_TLS_CERT    this machine's certificate, signed by it
     WEFT_TLS_KEY     the key of that certificate; only its owner may be able to read the file
 
-They are read once, when a process starts. `weft tls init` and `weft tls issue` make them; see docs/tls.md.
+They are read once, when a process starts. `weft tls init` and `weft tls issue` make them; see
+docs/reference/security.md.
 """
 
 from collections.abc import Mapping

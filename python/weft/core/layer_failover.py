@@ -42,7 +42,7 @@ EDGES: Final[Mapping[tuple[LayerStanding, Evidence], LayerStanding]] = MappingPr
         (LayerStanding.RECOVERING, Evidence.RECONCILED): LayerStanding.HEALTHY,
     }
 )
-"""(standing, evidence) → standing. `docs/availability.md` shows this table, and a test compares the two."""
+"""(standing, evidence) → standing. `docs/reference/availability.md` shows this table, and a test compares the two."""
 
 ACTIVE: Final[Mapping[LayerStanding, Role | None]] = MappingProxyType(
     {

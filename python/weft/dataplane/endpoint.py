@@ -3,8 +3,8 @@
     with Endpoint.listen(secret=secret) as endpoint, endpoint.register(buffer) as memory:
         advert = memory.advertise()
 
-docs/transfers.md describes the guarantees. Methods that end in `_now` block and are the fastest; the others return a
-`Transfer` at once. A `timeout` is in seconds; None is the default deadline of a transfer.
+docs/reference/transfers.md describes the guarantees. Methods that end in `_now` block and are the fastest; the
+others return a `Transfer` at once. A `timeout` is in seconds; None is the default deadline of a transfer.
 """
 
 import logging

@@ -5,8 +5,8 @@
         reader.read(handle, 0, tensor)                  # anything with `__cuda_array_interface__`
 
 The kernel is the CUDA C file `unpack.cu` beside this module, compiled for the installed device on first use. It needs
-`pip install cuda-core nvidia-cuda-nvrtc` to compile and a driver to run; the rest of Weft needs neither. docs/tcpx.md
-says what was tested on which hardware.
+`pip install cuda-core nvidia-cuda-nvrtc` to compile and a driver to run; the rest of Weft needs neither.
+docs/reference/transfers.md says what was tested on which hardware.
 """
 
 import ctypes

@@ -1,6 +1,6 @@
 """What the log records about access: the keys of machines, removed machines, and the last rotation of the secret.
 
-Nothing here is secret. docs/security.md has the threat model.
+Nothing here is secret. docs/reference/security.md has the threat model.
 """
 
 import hashlib

@@ -2,7 +2,7 @@
 
 A receipt says: workload w was placed on these nodes, as number s of this log, and the committee of epoch e agreed. A
 committee signs many receipts at once: the `Statement` covers a run of numbers by the root of a Merkle tree. The byte
-layouts here are what is signed, so they never change; docs/receipts.md has them for other programs.
+layouts here are what is signed, so they never change; docs/reference/receipts.md has them for other programs.
 """
 
 import hashlib

@@ -81,6 +81,7 @@ def test_ray_workers_on_the_second_machine(hosts: list[Machine]) -> None:
     "recipe", [pytest.param("ray", marks=needs("ray")), pytest.param("pytorch", marks=needs("torch"))]
 )
 def test_recipe_runs(hosts: list[Machine], recipe: str, tmp_path: Path) -> None:
-    [program] = PROGRAM.findall((RECIPES / f"use-arrays-with-{recipe}.md").read_text())
+    programs = PROGRAM.findall((RECIPES / "use-arrays-in-workers.md").read_text())
+    [program] = [text for text in programs if f"import {recipe.removeprefix('py')}\n" in text]
     (path := tmp_path / "recipe.py").write_text(program)
     assert hosts[1].run("env", "RAY_ADDRESS=local", sys.executable, str(path)).rstrip().endswith(": True")

@@ -69,7 +69,8 @@ def test_lender_that_was_unresponsive_serves_no_old_value(pool: Pool, cache: wef
     with pool.cluster.cache(cache.name, patience_ms=300) as hasty, stopped(pool, "b"):
         wait_until(lambda: len(pool.cluster.ask(pool.cluster.coordinator.cache(cache.name)).lenders) == 1)
         wait_until(lambda: all(hasty.write(key, b"new") for key in KEYS))
-        # Until the reader or the lender has heard of the list without it, an old value may be read: see docs/caches.md.
+        # Until the reader or the lender has heard of the list without it, an old value may be read:
+        # see docs/reference/caches.md.
         wait_until(lambda: "on 1 lenders" in repr(cache))
     await_lenders(cache, "ab")
     assert set(values(cache)) == {b"new", None}

@@ -35,7 +35,7 @@ def test_image_builds_and_runs(tmp_path: Path) -> None:
     require("debootstrap")
     if not list((ROOT / "dist").glob("*.whl")):
         pytest.skip("there is no wheel; `make test-deployment` builds it")
-    _, build, start, invite = block("containers.md", "sh", "make wheel").splitlines()
+    _, build, start, invite = block("recipes/containers.md", "sh", "make wheel").splitlines()
     prepare = f"""
         debootstrap --variant=minbase bookworm base >/dev/null
         cp {ssl.get_default_verify_paths().cafile} base/etc/host-cas.pem
@@ -69,7 +69,7 @@ def api_server(machine: Machine) -> Iterator[None]:
 def test_kubernetes_accepts_the_manifests(tmp_path: Path) -> None:
     """There is no kubelet, so the pods' commands and the one of `kubectl exec` run on simulated machines."""
     require("kube-apiserver")
-    *commands, in_pod = block("kubernetes.md", "sh", "kubectl apply").splitlines()
+    *commands, in_pod = block("recipes/kubernetes.md", "sh", "kubectl apply").splitlines()
     assert in_pod == "kubectl exec deploy/weft -- weft status"
     for name in ("control", "pods"):
         (tmp_path / name).mkdir()

@@ -38,7 +38,7 @@ def test_systemd_accepts_coordinator_unit(tmp_path: Path) -> None:
         pytest.skip("no systemd-analyze here to check the unit with")
     path = tmp_path / "weft-coordinator.service"
     program = str(Path(sys.executable).with_name("weft"))
-    path.write_text(block("systemd.md", "ini", "[Unit]").replace("/opt/weft/bin/weft", program))
+    path.write_text(block("recipes/systemd.md", "ini", "[Unit]").replace("/opt/weft/bin/weft", program))
     output = subprocess.run(["systemd-analyze", "verify", path], capture_output=True, text=True, timeout=DEADLINE_S)
     assert (output.returncode, output.stderr) == (0, "")
 
@@ -69,7 +69,7 @@ def run_manifests(tmp_path: Path, manifests: list[Any], secret: str) -> None:
             started(bob, containers["node"], known, linked, " lending ", ada.address),
         ):
             in_coordinator = in_pod(variables_of(containers["coordinator"], known, linked))
-            application = yaml.safe_load(block("kubernetes.md", "yaml", "secretKeyRef"))
+            application = yaml.safe_load(block("recipes/kubernetes.md", "yaml", "secretKeyRef"))
             in_application = in_pod(variables_of(application, known, linked, ada.address))
             assert "bob" in ada.run(*in_coordinator, "weft", "status")
             eve.run(*in_application, "python", "-c", "import weft; weft.connect().array('x', (100,), 'i8')[:] = 3")
@@ -114,7 +114,7 @@ def test_names_with_slashes_work_behind_nginx(pool: Pool, tmp_path: Path, path: 
     nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
     if nginx is None:
         pytest.skip("nginx is not installed")
-    server = block("nginx.md", "nginx", "proxy_pass")
+    server = block("recipes/nginx.md", "nginx", "proxy_pass")
     for key in ("weft.pem", "weft.key"):
         server = re.sub(rf"^.*{key};\n", "", server, flags=re.MULTILINE)
     port = pool.crew.ports.first + 90
@@ -141,7 +141,7 @@ def test_certificates_of_private_authority_are_accepted(tmp_path: Path) -> None:
     if not shutil.which("openssl"):
         pytest.skip("no openssl here to make certificates with")
     authority = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=company"
-    commands = f"{authority} -keyout ca.key -out ca.pem\n{block('tls.md', 'sh', 'gpu-1.names')}"
+    commands = f"{authority} -keyout ca.key -out ca.pem\n{block('reference/security.md', 'sh', 'gpu-1.names')}"
     subprocess.run(["sh", "-ec", commands], cwd=tmp_path, check=True, capture_output=True, timeout=DEADLINE_S)
     environment = {name: value for name, value in os.environ.items() if name not in OWN_SETTINGS}
     for variable, file in {"WEFT_TLS_CA": "ca.pem", "WEFT_TLS_CERT": "gpu-1.pem", "WEFT_TLS_KEY": "gpu-1.key"}.items():
@@ -158,7 +158,7 @@ def test_container_engine_has_documented_flags() -> None:
     if engine is None:
         pytest.skip("neither podman nor docker is installed")
     known = subprocess.run([engine, "run", "--help"], capture_output=True, text=True, timeout=DEADLINE_S).stdout
-    [command] = [line for line in block("containers.md", "sh", "make wheel").splitlines() if " run " in line]
+    [command] = [line for line in block("recipes/containers.md", "sh", "make wheel").splitlines() if " run " in line]
     flags = [word for word in shlex.split(command) if word.startswith("--")]
     assert len(flags) >= 4
     assert [flag for flag in flags if not re.search(rf"{flag}\b", known)] == []

@@ -1,4 +1,4 @@
-"""Weft in the environments that docs/reference/environments.md lists, one test for each row of its table."""
+"""Weft in the environments that docs/reference/requirements.md lists, one test for each row of its table."""
 
 import asyncio
 import importlib.util

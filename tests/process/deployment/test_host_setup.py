@@ -49,7 +49,7 @@ def administer(machine: Machine, script: str) -> str:
 
 def test_firewall_rule_admits_a_cluster(tmp_path: Path) -> None:
     require("ufw")
-    rule = block("install.md", "", "ufw allow").replace("10.0.0.0/24", "10.77.0.0/24")
+    rule = block("reference/nodes.md", "", "ufw allow").replace("10.0.0.0/24", "10.77.0.0/24")
     with machines(tmp_path, "ada", "bob") as (ada, bob):
         for machine in (ada, bob):
             administer(machine, "ufw --force enable")
@@ -78,7 +78,7 @@ def test_udev_rule_gives_the_group_userfaultfd(tmp_path: Path) -> None:
             setpriv --reuid $1 --regid 65534 --init-groups sh -c ': <>/dev/userfaultfd' && echo yes || echo no
         }}
         opens nobody
-        {block("containers.md", "sh", "groupadd").replace("USER", "nobody")}
+        {block("recipes/containers.md", "sh", "groupadd").replace("USER", "nobody")}
         udevadm settle
         opens nobody
         opens daemon
@@ -96,7 +96,7 @@ def test_sysctl_enables_userfaultfd_now_and_at_boot(tmp_path: Path) -> None:
     script = f"""
         echo 0 >setting && mount --bind setting {setting}
         sudo() {{ "$@" >/dev/null; }}
-        {block("requirements.md", "", "sudo tee")}
+        {block("reference/requirements.md", "", "sudo tee")}
         cat {setting}
         echo 0 >{setting}
         sysctl --system --pattern unprivileged_userfaultfd >/dev/null
@@ -110,7 +110,7 @@ def test_nginx_serves_the_cluster_over_https(tmp_path: Path) -> None:
     require("nginx")
     with machines(tmp_path, "ada", "bob") as (ada, bob):
         [invitation] = JOIN.findall(ada.run("weft", "up", "--lend", "64MiB"))
-        (ada.home / "weft.conf").write_text(block("nginx.md", "nginx", "proxy_pass"))
+        (ada.home / "weft.conf").write_text(block("recipes/nginx.md", "nginx", "proxy_pass"))
         script = """
             openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=weft -addext subjectAltName=DNS:weft.example.com \\
                 -keyout /etc/ssl/private/weft.key -out /etc/ssl/certs/weft.pem
@@ -173,7 +173,7 @@ def podman(machine: Machine) -> Iterator[tuple[str, ...]]:
 
 def test_podman_commands_form_a_cluster(tmp_path: Path) -> None:
     require("podman")
-    *_, start, invite = block("containers.md", "sh", "make wheel").splitlines()
+    *_, start, invite = block("recipes/containers.md", "sh", "make wheel").splitlines()
     with machines(tmp_path, "ada", "bob") as (ada, bob), podman(ada) as on_ada, podman(bob) as on_bob:
         ada.run(*on_ada, start)
         wait_until(lambda: " lending " in ada.run(*on_ada, "podman logs weft 2>&1"))
@@ -186,7 +186,7 @@ def test_podman_commands_form_a_cluster(tmp_path: Path) -> None:
 def test_podman_secret_is_the_cluster_secret(tmp_path: Path) -> None:
     require("podman")
     with machines(tmp_path, "ada", "bob") as (ada, bob), podman(ada) as on_ada:
-        ada.run(*on_ada, block("containers.md", "sh", "podman secret"))
+        ada.run(*on_ada, block("recipes/containers.md", "sh", "podman secret"))
         wait_until(lambda: " lending " in ada.run(*on_ada, "podman logs weft 2>&1"))
         secret = ada.run(*on_ada, "podman exec weft cat /run/secrets/weft-secret").strip()
         bob.run("weft", "up", "--join", f"{secret}@{ada.address}", "--lend", "64MiB")

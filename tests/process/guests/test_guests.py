@@ -132,7 +132,7 @@ def test_guest_survives_lender_hand_over_and_copying(
 def test_documented_command_boots_a_guest(pool: Pool, linux: SmallLinux) -> None:
     pool.lend("large", 4200)
     (pool.crew.folder / "web.qcow2").write_bytes(bytes(1 << 20))
-    *words, placeholder = block("guests.md", "", "weft guest qemu").split()[2:]
+    *words, placeholder = block("reference/guests.md", "", "weft guest qemu").split()[2:]
     assert placeholder == "…"
     machine = linux.arguments(MEMORY_MIB, FILES)
     del machine[machine.index("-smp") : machine.index("-m") + 2]  # The documented command has these.

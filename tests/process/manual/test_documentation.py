@@ -1,4 +1,4 @@
-"""Runs the `weft` commands and Python snippets of the README and the guides as written.
+"""Runs the `weft` commands and Python snippets of the README, the reference and the internals as written.
 
 Uppercase words such as FILE and HASH are placeholders, which the tests fill in. Blocks that are not run here are listed
 in `tests/house/documented_blocks.toml`.
@@ -18,6 +18,7 @@ import pytest
 import yaml
 
 import weft
+from tests.house.pages import BENCHMARKS, BLOCK, DOCS, GUIDES, PAGES, RECIPES, ROOT, listed_for
 from tests.prerequisites import needs_kernel_faults
 from tests.process.conftest import MIB, Pool
 from tests.process.machines import DEADLINE_S, machines, shell
@@ -28,16 +29,19 @@ from weft.model.errors import CommitteeNotFound
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
-ROOT = Path(__file__).parents[3]
-DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
-BLOCK = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-RECEIPTS = ROOT / "docs" / "receipts.md"
-GUESTS = ROOT / "docs" / "guests.md"
+DOCUMENTS = [page for page in PAGES if page not in (*GUIDES, *RECIPES, BENCHMARKS)]
+"""Guides and recipes have their own runners, and the commands of the benchmarks are not examples."""
+RECEIPTS = DOCS / "reference" / "receipts.md"
+GUESTS = DOCS / "reference" / "guests.md"
 """Its commands need a VMM, so they have their own test."""
-KUBERNETES = ROOT / "docs" / "kubernetes.md"
+KUBERNETES = DOCS / "recipes" / "kubernetes.md"
 JOIN = re.compile(r"--join (\S+)")
-NEED_MORE = {"tcpx.md": "a GPU, and a connection from a bounce pool", RECEIPTS.name: "a committee: see below"}
-"""Documents whose snippets do not run on one machine, and what they need."""
+
+
+def snippets_of(document: Path) -> list[str]:
+    """Return the Python blocks, except those that need more than one machine, and have their own test."""
+    blocks = [text for language, text in BLOCK.findall(document.read_text()) if language == "python"]
+    return [text for text in blocks if not any(key in text for key in listed_for(document))]
 
 
 def commands_of(document: Path) -> list[list[list[str]]]:
@@ -100,7 +104,7 @@ def test_documented_commands_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 
 def test_leaked_secret_is_useless_after_the_documented_steps(tmp_path: Path) -> None:
-    blocks = commands_of(ROOT / "docs" / "security.md")
+    blocks = commands_of(DOCS / "reference" / "security.md")
     [steps] = [block for block in blocks if "remove" in block[0]]
     with machines(tmp_path, "ada", "bob", "eve") as (ada, bob, eve):
         leaked = JOIN.findall(ada.run("weft", "up"))[0]
@@ -127,11 +131,7 @@ with weft.connect() as cluster, cluster.join("prefill-0"):
 
 
 def test_documented_snippets_run(tmp_path: Path) -> None:
-    snippets = {
-        document.name: [text for language, text in BLOCK.findall(document.read_text()) if language == "python"]
-        for document in DOCUMENTS
-        if document.name not in NEED_MORE
-    }
+    snippets = {str(document.relative_to(ROOT)): snippets_of(document) for document in DOCUMENTS}
     assert sum(map(len, snippets.values())) >= 8, "too few snippets were found in the documents"
     with machines(tmp_path, "ada") as (ada,):
         ada.run("weft", "up", "--lend", "1100MiB")

@@ -82,7 +82,10 @@ def replay(guide: Path, folder: Path) -> Iterator[tuple[Step, int, str]]:
 
 @pytest.mark.parametrize(
     "guide",
-    [pytest.param(guide, id=guide.stem, marks=[needs_kernel_faults] if guide.stem == "run" else []) for guide in GUIDES],
+    [
+        pytest.param(guide, id=guide.stem, marks=[needs_kernel_faults] if guide.stem == "run" else [])
+        for guide in GUIDES
+    ],
 )
 def test_guide_shows_its_real_output(guide: Path, tmp_path: Path) -> None:
     count = 0

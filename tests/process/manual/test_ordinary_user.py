@@ -22,5 +22,5 @@ def test_readme_and_recipes_run_without_privilege() -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=380, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     pages = [*documented_programs.README_PAGES, *(documented_programs.ROOT / "docs" / "recipes").glob("*.md")]
-    run = [page for page in pages if page.stem not in documented_programs.ENGINES]
-    assert done.stdout.count(": ok\n") == sum(page.read_text().count("```python") for page in run)
+    programs = [program for page in pages for program in documented_programs.PROGRAM.findall(page.read_text())]
+    assert done.stdout.count(": ok\n") == sum(not documented_programs.needs_engine(program) for program in programs)

@@ -85,7 +85,8 @@ class Terminal:
         line = json.dumps(typed) if language == "pycon" else f'{{ {typed}\n}} </dev/null; echo "{DONE} $?"'
         print(line, file=program.stdin, flush=True)
         while DONE not in output:
-            assert (more := program.stdout.readline()), f"the terminal exited at {typed}{output}"
+            more = program.stdout.readline()
+            assert more, f"the terminal exited at {typed}{output}"
             output += more
         output, _, status = output.partition(DONE)
         # An interactive shell prints only the word.

@@ -1,7 +1,7 @@
 """Reads and writes the bytes of an array's region without mapping it, and recovers from failures.
 
 The coordinator is asked once for a grant, and again only when a lender refuses it or fails. Then the whole operation is
-repeated, which is harmless. `docs/decisions/0025-fencing-for-array-writers.md` has the protocol.
+repeated, which is harmless. `docs/internals/decisions/0025-fencing-for-array-writers.md` has the protocol.
 """
 
 import copy

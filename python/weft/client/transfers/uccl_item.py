@@ -25,8 +25,8 @@ _COUNT_ADDRESS_SHIFT: Final = 11
 """Layout of `count`: one bit for the right to write, ten for milliseconds, then address bits from 32 on for a large
 range.
 """
-# The wire format of grants and adverts; see docs/wire.md. A buffer's region is named by its number; its holder is
-# empty.
+# The wire format of grants and adverts; see docs/internals/wire.md. A buffer's region is named by its number; its
+# holder is empty.
 _GRANT: Final = struct.Struct("<4sBBH16sQQHH")
 _ADVERT: Final = struct.Struct("<4sIQQQHH")
 
