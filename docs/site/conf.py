@@ -36,6 +36,7 @@ toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_title = f"Weft {release}"
+html_static_path = html_css_files = ["weft.css"]
 html_extra_path = ["index.html"]
 html_show_copyright = html_copy_source = False
 

@@ -24,6 +24,8 @@ WITHOUT_CLUSTER = ("start", "originals")
 REPORTS = ("weft status", "weft cache list", "weft region list", "weft region show")
 """These show what nodes report in their heartbeats, so they are repeated until they match."""
 REPORTS_LAG_S = 15.0
+FAILURES = ("Killed", "weft: the coordinator at")
+"""How the output of each command that is meant to fail begins."""
 JOIN = re.compile(r"--join (\S+)")
 
 
@@ -92,13 +94,13 @@ def test_guide_shows_its_real_output(guide: Path, tmp_path: Path) -> None:
     with closing(replay(guide, tmp_path)) as replayed:
         for step, status, output in replayed:
             assert step.matches(output), f"{step.typed}prints:\n{output}\nThe guide shows:\n{step.shown}"
-            assert (status != 0) == step.shown.startswith(("Killed", "weft: ")), f"{step.typed}exits with {status}"
+            assert (status != 0) == step.shown.startswith(FAILURES), f"{step.typed}exits with {status}"
             count += 1
     assert count >= 4
 
 
 def test_wrong_output_is_noticed() -> None:
-    page = "```console\n$ a\n1 ... 2\n[bob]$ b \\\n> c\n```\n<!-- numbers vary -->\n\n```pycon\n>>> d\nsum: 3\n```\n"
+    page = "```console\n$ a\n1 ... 2\n[bob]$ b \\\nc\n```\n<!-- numbers vary -->\n\n```pycon\n>>> d\nsum: 3\n```\n"
     exact, silent, varying = steps_of(page)
     assert (silent.machine, silent.typed) == ("bob", "b \\\nc\n")
     assert [exact.matches(output) for output in ("1 x\n2\n", "1 x 3", "1 2 x")] == [True, False, False]

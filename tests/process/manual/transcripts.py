@@ -19,7 +19,7 @@ TRANSCRIPT = re.compile(
     re.MULTILINE | re.DOTALL,
 )
 PROMPTS = {
-    "console": re.compile(r"^(?:\[(?P<machine>\w+)\])?\$ (?P<typed>.*\n(?:> .*\n)*)", re.MULTILINE),
+    "console": re.compile(r"^(?:\[(?P<machine>\w+)\])?\$ (?P<typed>(?:.*\\\n)*.*\n)", re.MULTILINE),
     "pycon": re.compile(r"^>>> (?P<typed>.*\n(?:\.\.\.(?: .*)?\n)*)", re.MULTILINE),
 }
 DONE = "exit status of the step:"
@@ -61,7 +61,7 @@ def steps_of(page: str) -> Iterator[Step]:
         elsewhere = re.match(r">>> .*# on (\w+)\n", text)
         for prompt, end in zip(prompts, [*(one.start() for one in prompts[1:]), len(text)], strict=True):
             machine = prompt.groupdict().get("machine") or (elsewhere[1] if elsewhere else "ada")
-            typed = re.sub(r"\n(?:>|\.\.\.) ?", "\n", prompt["typed"])
+            typed = re.sub(r"\n\.\.\. ?", "\n", prompt["typed"])
             yield Step(machine, language, typed, text[prompt.end() : end], block["varies"] is not None)
 
 
