@@ -5,8 +5,8 @@
 //! [`Link`] is the connection to one peer; `link` also has its state, and switches it to a faster transport. `calls`
 //! are made by threads that wait: `blocking_transfers` moves bytes, `rpc` sends requests. `progress` is the single
 //! thread that drives everything else: `lane_assignment`, `outgoing_messages` and `deadlines_and_cancels` are its
-//! rules, `tag_matching` pairs sends with receives, `matched_sends` and `receiving` carry them out. `docs/wire.md`
-//! describes the protocol, and `docs/transfers.md` what transfers guarantee.
+//! rules, `tag_matching` pairs sends with receives, `matched_sends` and `receiving` carry them out. `docs/internals/wire.md`
+//! describes the protocol, and `docs/reference/transfers.md` what transfers guarantee.
 
 #![forbid(unsafe_code)]
 

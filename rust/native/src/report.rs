@@ -38,7 +38,7 @@ pub fn limits(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     Ok(limits)
 }
 
-/// Reference bytes made from fixed values; `tests/conformance` and `docs/wire.md` name them.
+/// Reference bytes made from fixed values; `tests/conformance` and `docs/internals/wire.md` name them.
 #[pyfunction]
 pub fn wire_vectors(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let vectors = PyDict::new(py);

@@ -2,7 +2,7 @@
 //!
 //! Every frame is a 64-byte little-endian [`Header`], then `count` ranges of 16 bytes, then the payload. Everything
 //! from a peer is parsed here into types that cannot hold invalid values; a [`WireError`] says which field is invalid
-//! and why. `docs/wire.md` describes the same in prose.
+//! and why. `docs/internals/wire.md` describes the same in prose.
 
 #![forbid(unsafe_code)]
 

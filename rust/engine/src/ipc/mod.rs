@@ -12,7 +12,7 @@
 //!
 //! There are two ways to copy. Memory behind a sealed memfd is mapped by the client, only the granted range and
 //! read-only, so that a read is a plain copy ([`mapped_buffers`]). For all other memory, and for every write, the
-//! kernel copies between the two processes, which it allows within one user ([`buffer_lane`]). docs/decisions/0004 says
+//! kernel copies between the two processes, which it allows within one user ([`buffer_lane`]). docs/internals/decisions/0004 says
 //! why no writable mapping is ever handed over.
 //!
 //! GPU memory is opened by CUDA IPC, for each copy anew, and the client counts itself in as for copies by the kernel.
