@@ -1,20 +1,13 @@
 """Finds runtimes that size their heap from the machine or cgroup, and names the option that lets them use the pool."""
 
-import os
 import re
-import threading
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from weft.cli.run.process_memory import read_process_file
-from weft.cli.run.process_tree import descendants
+from weft.cli.run.process_memory import Snapshot, read_process_file
 from weft.cli.run.unservable_programs import is_go_program
 
-_PAUSE_S: Final = 0.2
-_SAMPLE_PART: Final = 500
-"""Sampling takes at most this part of a CPU."""
 _HEAP_PART: Final = 0.75
 """A runtime needs memory outside its heap too."""
 _DASK_GUARDS: Final = ("DASK_DISTRIBUTED__WORKER__MEMORY__PAUSE", "DASK_DISTRIBUTED__WORKER__MEMORY__TERMINATE")
@@ -64,17 +57,14 @@ class HeapLimits:
 
     def __init__(self) -> None:
         self._found: set[Runtime] = set()
+        self._known: set[tuple[int, str]] = set()
 
-    def watch(self, has_ended: threading.Event) -> None:
-        """Inspect each program once, until the job `has_ended`."""
-        pause_s, known = _PAUSE_S, set[tuple[int, str]]()
-        while not has_ended.wait(pause_s):
-            began_s = time.thread_time()
-            running = {(process, read_process_file(process, "comm")) for process in descendants(os.getpid())}
-            pause_s = max(_PAUSE_S, _SAMPLE_PART * (time.thread_time() - began_s))
-            for process, name in running - known:
-                self._inspect(process, name)
-            known = running
+    def note(self, snapshot: Snapshot) -> None:
+        """Inspect each program once."""
+        running = {(process, use.name) for process, use in snapshot.uses.items()}
+        for process, name in running - self._known:
+            self._inspect(process, name)
+        self._known = running
 
     def describe(self, job_bytes: int) -> str | None:
         """The advice for a job with so much local and remote memory; None if it has no such runtime."""
@@ -90,6 +80,6 @@ class HeapLimits:
 
     def _inspect(self, process: int, name: str) -> None:
         arguments, variables, maps = (read_process_file(process, one) for one in ("cmdline", "environ", "maps"))
-        words = f"{name}{arguments}{variables}".replace("\0", "\n")
+        words = f"{name}\n{arguments}{variables}".replace("\0", "\n")
         if maps and (runtime := find_runtime(words, maps, is_go=is_go_program(Path(f"/proc/{process}/exe")))):
             self._found.add(runtime)

@@ -1,20 +1,11 @@
 """Measures the peak memory of a job that is not paged, for `weft run -v`. The pager reports none for it."""
 
-import os
 import resource
-import threading
-import time
 from collections.abc import Callable
-from typing import Final
 
-from weft.cli.run.process_memory import proportional_bytes
-from weft.cli.run.process_tree import descendants
+from weft.cli.run.process_memory import Snapshot, proportional_bytes
 from weft.cli.run.stalls import fitting_mib
 from weft.model.sizes import format_size
-
-_PAUSE_S: Final = 0.1
-# Sampling takes at most this part of a CPU.
-_SAMPLE_PART: Final = 50
 
 
 class JobPeak:
@@ -24,13 +15,10 @@ class JobPeak:
         self._has_evicted = has_evicted
         self._sampled_bytes = 0
 
-    def sample(self, has_ended: threading.Event) -> None:
-        """Measure them repeatedly, until the job `has_ended` or is paged."""
-        pause_s = _PAUSE_S
-        while not has_ended.wait(pause_s) and not self._has_evicted():
-            began_s = time.thread_time()
-            self._sampled_bytes = max(self._sampled_bytes, sum(map(proportional_bytes, descendants(os.getpid()))))
-            pause_s = max(_PAUSE_S, _SAMPLE_PART * (time.thread_time() - began_s))
+    def note(self, snapshot: Snapshot) -> None:
+        """Measure them, unless the job is paged."""
+        if not self._has_evicted():
+            self._sampled_bytes = max(self._sampled_bytes, sum(map(proportional_bytes, snapshot.uses)))
 
     def describe(self, reported_bytes: int, local_bytes: int) -> str:
         """The advice for `--local` after a job of which nothing was evicted, given the peak that it has reported."""

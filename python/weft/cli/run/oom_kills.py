@@ -1,9 +1,7 @@
 """Explains an OOM kill in a job. The kernel leaves nothing of its victim, so the processes are sampled before."""
 
-import os
 import signal
 import threading
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -11,18 +9,13 @@ from typing import Final, NamedTuple
 
 import click
 
-from weft.cli.run.process_memory import ProcessUse, measure_process
-from weft.cli.run.process_tree import descendants
-from weft.cli.run.supervision.watchdog import Watchdog
+from weft.cli.run.process_memory import ProcessUse, Snapshot, measure_process
 from weft.cli.run.unserved_causes import SMALL_PROCESSES, find_cause
 from weft.dataplane import measure_memory
 from weft.model.constants import MIB
 from weft.model.sizes import format_size
 
-_PAUSE_S: Final = 0.1
 _EXIT_S: Final = 3.0
-_SAMPLE_PART: Final = 100
-"""Sampling takes at most this part of a CPU."""
 _ORDINARY_BYTES: Final = 32 * MIB
 """Any process may have so much that is not paged."""
 _KILLED: Final = 128 + signal.SIGKILL
@@ -38,36 +31,31 @@ class _Sample(NamedTuple):
 
 
 class OomWatch:
-    """Watches the processes below this one. `served` returns how much of each the pager manages."""
+    """Follows snapshots of a job. `prepare` gets the explanation in advance, in case this process is killed too."""
 
-    def __init__(self, local_bytes: int, served: Callable[[], Mapping[int, int]]) -> None:
-        self._local_bytes = local_bytes
-        self._served = served
-        self._counter = _find_counter()
+    def __init__(
+        self, local_bytes: int, prepare: Callable[[Path, int, str], None], counter: Path | None = None
+    ) -> None:
+        self._local_bytes, self._prepare = local_bytes, prepare
+        self._counter = counter or _find_counter()
         self._kills = self._count_kills()
+        self._noticed_s: float | None = None
         self._samples: dict[int, _Sample] = {}
         self._lock = threading.Lock()
 
-    def watch(self, watchdog: Watchdog, has_ended: threading.Event) -> None:
-        """Sample until the job `has_ended`. A kill is reported at once, because the others may wait for the victim.
-
-        The `watchdog` reports it if this process is killed too.
-        """
-        due_s = 0.0
-        while not has_ended.wait(_PAUSE_S):
-            samples = self._samples
-            if time.monotonic() >= due_s:
-                began_s, served = time.thread_time(), self._served()
-                uses = {process: measure_process(process) for process in descendants(os.getpid())}
-                due_s = time.monotonic() + _SAMPLE_PART * (time.thread_time() - began_s)
-                samples = {one: self._sample(one, use, served) for one, use in uses.items() if use.private_bytes}
-            # The victim needs time to exit, and the job may end with it.
-            if self._count_kills() > self._kills and not has_ended.wait(_EXIT_S):
-                self.conclude(None)
-            if (kills := self._count_kills()) == self._kills and samples is not self._samples:
-                self._samples = samples
-                explanation = self._explain("the job was probably OOM-killed", samples)
-                watchdog.explain_oom_kill(self._counter, kills, explanation)
+    def note(self, snapshot: Snapshot) -> None:
+        """Keep the last snapshot before a kill. A kill is reported soon, because the others may wait for the victim."""
+        if (kills := self._count_kills()) <= self._kills:
+            self._samples = {
+                one: self._sample(one, snapshot) for one, use in snapshot.uses.items() if use.private_bytes
+            }
+            self._prepare(self._counter, kills, self._explain("the job was probably OOM-killed", self._samples))
+        elif self._noticed_s is None:
+            self._noticed_s = snapshot.time_s
+        # The victim needs time to exit, and the job may end with it.
+        elif snapshot.time_s >= self._noticed_s + _EXIT_S:
+            self._noticed_s = None
+            self.conclude(None)
 
     def conclude(self, status: int | None) -> None:
         """Print the explanation if a process was OOM-killed. `status` is the job's, if it has ended."""
@@ -86,14 +74,14 @@ class OomWatch:
         limit, found = format_size(measure_memory().total_bytes), self._describe(list(samples.values()))
         return f"weft: {event}; this machine or cgroup has {limit}. {found}. {_REMEDY}"
 
-    def _sample(self, process: int, use: ProcessUse, served: Mapping[int, int]) -> _Sample:
-        before = self._samples.get(process)
-        unpaged_bytes = max(0, use.private_bytes - served.get(process, 0))
+    def _sample(self, process: int, snapshot: Snapshot) -> _Sample:
+        before, use, unpaged_bytes = self._samples.get(process), snapshot.uses[process], snapshot.unpaged_bytes(process)
         cause, explained_bytes = (before.cause, before.explained_bytes) if before else (None, 0)
         if unpaged_bytes <= max(_ORDINARY_BYTES, self._local_bytes // 4):
             return _Sample(use, unpaged_bytes, None, 0)
         if unpaged_bytes > 2 * explained_bytes:
-            cause, explained_bytes = find_cause(Path(f"/proc/{process}"), is_connected=process in served), unpaged_bytes
+            is_connected = process in snapshot.managed_bytes
+            cause, explained_bytes = find_cause(Path(f"/proc/{process}"), is_connected=is_connected), unpaged_bytes
         return _Sample(use, unpaged_bytes, cause, explained_bytes)
 
     def _describe(self, samples: list[_Sample]) -> str:

@@ -1,5 +1,6 @@
 """Reads the memory of processes from /proc."""
 
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -11,6 +12,19 @@ class ProcessUse(NamedTuple):
     name: str
     private_bytes: int
     shared_bytes: int
+
+
+class Snapshot(NamedTuple):
+    """The processes of a job at one moment, by their ids."""
+
+    time_s: float
+    uses: Mapping[int, ProcessUse]
+    managed_bytes: Mapping[int, int]
+    """What the pager manages of each connected process."""
+
+    def unpaged_bytes(self, process: int) -> int:
+        """Its private memory that the pager does not manage."""
+        return max(0, self.uses[process].private_bytes - self.managed_bytes.get(process, 0))
 
 
 def measure_process(process: int) -> ProcessUse:

@@ -22,15 +22,16 @@ from weft.cli.run.oom_kills import OomWatch
 from weft.cli.run.outage_notice import OutageNotice
 from weft.cli.run.process_tree import descendants
 from weft.cli.run.sizes import Sizes
+from weft.cli.run.supervision import sampler
 from weft.cli.run.supervision.budget_keeper import BudgetKeeper
-from weft.cli.run.supervision.excess import describe_excess, describe_unpaged, is_exceeded_by_unpaged
+from weft.cli.run.supervision.excess import describe_excess
 from weft.cli.run.supervision.pager_channel import PagerChannel
 from weft.cli.run.supervision.places import Places
 from weft.cli.run.supervision.summary import Summary
+from weft.cli.run.supervision.unpaged_warning import UnpagedWarning
 from weft.cli.run.supervision.use import Use
 from weft.cli.run.supervision.watchdog import Watchdog
 from weft.cli.run.system_failures import describe_system_failure
-from weft.cli.run.unserved_memory import find_unserved
 from weft.client import Cluster, JobUse
 from weft.coordinator_client.type_info import prepared
 from weft.model.errors import BadArgument
@@ -39,7 +40,6 @@ _SHORTAGES: Final = (OSError, MemoryError, BadArgument)
 """`measure_memory` raises the last if it cannot open a file."""
 _RETRY_S: Final = 0.5
 _END_S: Final = 10.0
-_LOOK_S: Final = 2.0
 _SILENT_S: Final = 1.0
 """If no report follows the exit of a process for this long, it was the last one that was connected."""
 
@@ -60,7 +60,7 @@ class Supervisor:
         self._places = Places(cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use)
         self._budget = BudgetKeeper(sizes, self._use, self._pager.send)
         self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, warn)
-        self._oom_watch = OomWatch(sizes.local_bytes, lambda: self._use().managed_bytes())
+        self._oom_watch = OomWatch(sizes.local_bytes, self._prepare_oom_report)
         self._heap_limits = HeapLimits()
         self._peak = JobPeak(lambda: self._summary.has_evicted)
         self._watchdog: Watchdog | None = None
@@ -83,14 +83,14 @@ class Supervisor:
         vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "places": self._places.serve}
         for name, work in vital.items():
             self._threads.append(_start_thread(name, partial(self._run_or_kill, work)))
+        unpaged = UnpagedWarning(self._sizes.local_bytes, self._use, lambda: self._budget.unpaged_bytes)
+        diagnostics = [self._oom_watch.note, unpaged.note, sampler.paced(self._heap_limits.note)]
+        diagnostics += [sampler.paced(self._peak.note)] if self._is_verbose else []
         watches: dict[str, Callable[[threading.Event], None]] = {
             "processes": self._budget.watch_processes,
             "pressure": self._budget.watch_pressure,
             "other jobs": self._budget.watch_other_jobs,
-            "unpaged": self._warn_of_unpaged,
-            "OOM": partial(self._oom_watch.watch, self._watchdog),
-            "runtimes": self._heap_limits.watch,
-            **({"peak": self._peak.sample} if self._is_verbose else {}),
+            "diagnostics": partial(sampler.watch, lambda: self._use().managed_bytes(), diagnostics),
         }
         for name, watch in watches.items():
             _start_thread(name, partial(self._keep_watching, watch))
@@ -200,20 +200,9 @@ class Supervisor:
     def _job_use(self) -> JobUse:
         return job_use(self._region, self._command, self._sizes.local_bytes, self._use(), self._summary.stalls.recent)
 
-    def _warn_of_unpaged(self, has_ended: threading.Event) -> None:
-        """Warn once of memory that is not paged: at once if there is far too much, otherwise if the excess lasts."""
-        was_exceeded = False
-        while not has_ended.wait(_LOOK_S):
-            use, unpaged_bytes = self._use(), self._budget.unpaged_bytes
-            local_bytes = max(self._sizes.local_bytes, use.budget_bytes)
-            is_exceeded = is_exceeded_by_unpaged(local_bytes, unpaged_bytes, min(use.here_bytes, use.budget_bytes))
-            warning = find_unserved(local_bytes, use.managed_bytes())
-            if warning is None and is_exceeded and was_exceeded:
-                warning = describe_unpaged(unpaged_bytes, use.managed_bytes())
-            if warning is not None:
-                warn(warning)
-                return
-            was_exceeded = is_exceeded
+    def _prepare_oom_report(self, counter: Path, kills: int, explanation: str) -> None:
+        if self._watchdog is not None:
+            self._watchdog.explain_oom_kill(counter, kills, explanation)
 
 
 def _start_thread(name: str, work: Callable[[], None]) -> threading.Thread:

@@ -4,13 +4,10 @@ Static programs load no library, and a shell or a script may start one. PostgreS
 that their processes share.
 """
 
-import os
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from weft.cli.run.process_memory import measure_process
-from weft.cli.run.process_tree import descendants
+from weft.cli.run.process_memory import Snapshot
 from weft.cli.run.sizes import footprint_bytes
 from weft.cli.run.unserved_causes import find_cause
 from weft.dataplane import measure_memory
@@ -22,23 +19,20 @@ _OWN_BYTES_MAX: Final = 64 << 20
 _PROCESSES: Final = Path("/proc")
 
 
-def find_unserved(local_bytes: int, served: Mapping[int, int]) -> str | None:
-    """A sentence about a process below this one that has far more than `local_bytes` here; None if there is none.
-
-    `served` has the part that the pager manages, by connected process.
-    """
+def find_unserved(local_bytes: int, snapshot: Snapshot) -> str | None:
+    """A sentence about a process that has far more than `local_bytes` here; None if there is none."""
     # In a small cgroup, the warning must come before the OOM kill, which may include `weft run`.
     nearly_all_bytes = max(footprint_bytes(local_bytes), measure_memory().total_bytes * 3 // 4)
     most_bytes = min(_TIMES_OF_SHARE * local_bytes + _OWN_BYTES_MAX, nearly_all_bytes)
-    for process in descendants(os.getpid()):
-        use = measure_process(process)
+    for process, use in snapshot.uses.items():
         if use.shared_bytes > most_bytes:
             return (
                 f"{use.name} has {format_size(use.shared_bytes)} of shared memory that stays local: the library pages "
                 "only private memory; `weft run --swap` pages all of it"
             )
-        is_unserved = use.private_bytes - served.get(process, 0) > most_bytes
-        if is_unserved and (cause := find_cause(_PROCESSES / str(process), is_connected=process in served)) is not None:
+        is_unserved = snapshot.unpaged_bytes(process) > most_bytes
+        is_connected = process in snapshot.managed_bytes
+        if is_unserved and (cause := find_cause(_PROCESSES / str(process), is_connected=is_connected)) is not None:
             local = format_size(use.private_bytes)
             return f"{use.name} has {local} that stays local: {cause}; `weft run --swap` pages all of it"
     return None

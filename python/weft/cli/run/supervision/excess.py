@@ -1,12 +1,9 @@
 """Explains why a job exceeds its local memory limit."""
 
-import os
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from weft.cli.run.process_memory import measure_process
-from weft.cli.run.process_tree import descendants
+from weft.cli.run.process_memory import Snapshot
 from weft.cli.run.supervision.budget import UNPAGED_ALLOWANCE_BYTES
 from weft.cli.run.unserved_causes import SMALL_PROCESSES, find_cause
 from weft.model.sizes import format_size
@@ -36,10 +33,9 @@ def is_exceeded_by_unpaged(local_bytes: int, unpaged_bytes: int, paged_bytes: in
     return paged_bytes + unpaged_bytes - UNPAGED_ALLOWANCE_BYTES > local_bytes * 11 // 10
 
 
-def describe_unpaged(unpaged_bytes: int, managed: Mapping[int, int]) -> str | None:
-    """The warning for the unpaged memory of the processes below this one; None if they have exited."""
-    uses = {process: measure_process(process) for process in descendants(os.getpid())}
-    sizes = {process: use.private_bytes - managed.get(process, 0) for process, use in uses.items()}
+def describe_unpaged(unpaged_bytes: int, snapshot: Snapshot) -> str | None:
+    """The warning for the unpaged memory of a job; None if its processes have exited."""
+    sizes = {process: snapshot.unpaged_bytes(process) for process in snapshot.uses}
     if not sizes:
         return None
     largest = max(sizes, key=sizes.__getitem__)
@@ -48,8 +44,8 @@ def describe_unpaged(unpaged_bytes: int, managed: Mapping[int, int]) -> str | No
             f"{_EXCEEDED}: the job's processes have {format_size(unpaged_bytes)} that is not paged: "
             f"{SMALL_PROCESSES}; start fewer, or use `weft run --swap`"
         )
-    cause = find_cause(Path(f"/proc/{largest}"), is_connected=largest in managed)
+    cause = find_cause(Path(f"/proc/{largest}"), is_connected=largest in snapshot.managed_bytes)
     return cause and (
-        f"{_EXCEEDED}: {uses[largest].name} has {format_size(sizes[largest])} that stays local: {cause}; "
+        f"{_EXCEEDED}: {snapshot.uses[largest].name} has {format_size(sizes[largest])} that stays local: {cause}; "
         "`weft run --swap` pages all of it"
     )
