@@ -1,4 +1,4 @@
-# Each target sets up what it needs on a fresh machine. `make` alone lists them.
+# Each target sets up what it needs on a fresh machine. `make` alone lists the common ones.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
@@ -30,12 +30,18 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl docs demo coordinator format clean
+.PHONY: help help-all build wheel wheels libweft install nixl docs demo coordinator format clean
 
 # Prints the heading (1), and the targets whose names match (2), with the comments that follow `##`.
 GROUP = printf '\n%s\n' '$(1)'; grep -hE '^($(2)):.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([^:]+):.*\#\# */  make \1\t/' | expand -t 26
 
 help:
+	@$(call GROUP,Start here,demo|coordinator|test)
+	@$(call GROUP,Build,build|wheel|docs|clean)
+	@$(call GROUP,After an edit,quick|format|test-all)
+	@printf '\n`make help-all` lists all targets.\n'
+
+help-all:
 	@$(call GROUP,Start here,demo|coordinator|test)
 	@$(call GROUP,Build and install,build|wheels?|lib[a-z_.]+|install|nixl|docs|clean)
 	@$(call GROUP,After an edit,quick|check|format|coverage)

@@ -1,7 +1,7 @@
 # The checks and test suites. The Makefile at the root includes this file.
 # $(SET_UP) installs what a suite needs: see environments.toml.
 
-.PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
+.PHONY: lint quick test test-all later-stages test-rust test-python test-fallbacks test-release coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
 
 # The Python tests test the other two.
 TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload --exclude weft-run-protocol --exclude weft-run-server
@@ -55,23 +55,36 @@ test: check  ## the checks, the unit tests, and one test on a real cluster for e
 	@echo "weft: Python tests"
 	@$(PYTEST) --suite short $(BY_FILE) --durations 10
 
+LATER_STAGES := test-rust test-python test-fallbacks test-release test-lowest docs
+
 test-all: test  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
-	@$(SET_UP) tools postgres gpu browser alerts terminal bus guests allocators mpi capture datasets
+	@$(MAKE) --no-print-directory $(LATER_STAGES)
+
+later-stages:
+	@echo $(LATER_STAGES)
+
+test-rust: build  ## the Rust tests that make test leaves out
+	@$(SET_UP) tools gpu
 	@echo "weft: the other Rust tests"
-	@cargo test --quiet $(TESTED_CRATES) --no-run  # Python tests use the examples and libraries that this builds.
 	@$(CARGO_TEST) $(TESTED_CRATES) --lib -- $(SLOW_UNIT_TESTS)
 	@$(CARGO_TEST) $(TESTED_CRATES) --test '*'
 	@$(CARGO_TEST) $(TESTED_CRATES) --doc
+
+test-python: build  ## the Python tests that make test leaves out, except the long ones; as root, installs Debian packages
+	@$(SET_UP) tools postgres gpu browser alerts terminal bus guests allocators mpi capture datasets
 	@echo "weft: the other Python tests"
-	@# These often wait, so the release library is built meanwhile. If that fails, test-release reports why.
+	@cargo test --quiet $(TESTED_CRATES) --no-run  # They use the examples and libraries that this builds.
+	@# They often wait, so the release library is built meanwhile. If that fails, test-release reports why.
 	@nice -n 19 $(BUILD_RELEASE_LIBRARY) --jobs 1 >/dev/null 2>&1 & trap "kill $$! 2>/dev/null || true" EXIT; \
 	  $(PYTEST) --suite rest $(BY_FILE) --durations 30; wait
+
+test-fallbacks: build  ## paging as on Linux 5.10, and without userfaultfd
+	@$(SET_UP) tools
 	@echo "weft: paging as on Linux 5.10"
 	@$(OLDER) $(CARGO_TEST) $(TESTED_CRATES) $(addprefix --test ,flush lost_pages pinned_writes address_space)
 	@$(OLDER) $(PYTEST) $(addprefix tests/process/,run/test_forked_children.py run/test_random_forks.py regions/test_far_memory.py)
 	@echo "weft: paging without userfaultfd"
 	@$(WITHOUT_USERFAULTFD) $(CARGO_TEST) --package weft-pager --tests
-	@$(MAKE) --no-print-directory test-release test-lowest docs
 
 test-release: build  ## weft run with the release library, for an ordinary user, with the gate and eviction by copying; as root
 	@$(SET_UP) short-tools

@@ -17,6 +17,10 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        stages: [test docs, test-rust test-fallbacks, test-python, test-release test-lowest]
     # The tests install Debian's packages, and need root for network namespaces, cgroups and userfaultfd.
     container:
       image: rust:1-bookworm
@@ -30,7 +34,10 @@ jobs:
           tests/install_packages.sh python3-venv python3-dev iproute2 fuse3
           rustup component add clippy rustfmt
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ strategy.job-index }}
+      - run: .ci/run ${{ matrix.stages }}
 
   wheels:
     runs-on: ubuntu-24.04

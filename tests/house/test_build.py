@@ -104,3 +104,19 @@ def test_targets_build_only_what_they_need() -> None:
 def test_demo_predicts_whether_the_core_gets_a_userfaultfd() -> None:
     predicted = subprocess.run([sys.executable, ROOT / "packaging" / "has_userfaultfd.py"]).returncode == 0
     assert predicted == report_machine()["userfaultfd"]
+
+
+def test_make_alone_lists_ten_targets_and_names_the_list_of_all():
+    def listed(*goals):
+        shown = subprocess.run(["make", "-s", *goals], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+        return shown, set(re.findall(r"^  make (\S+)", shown, re.MULTILINE))
+
+    shown, common = listed()
+    assert (len(common), "make help-all" in shown) == (10, True)
+    assert common < listed("help-all")[1] == set(re.findall(r"^([\w.-]+):.*##", MAKEFILES, re.MULTILINE))
+
+
+def test_hosted_workflow_runs_every_stage():
+    stages = re.search(r"^LATER_STAGES := (.*)", MAKEFILES, re.MULTILINE)[1].split()
+    matrix = re.search(r"stages: \[(.*)\]", (ROOT / ".github/workflows/ci.yml").read_text())[1]
+    assert sorted(matrix.replace(",", " ").split()) == sorted(["test", *stages])
