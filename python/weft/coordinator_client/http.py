@@ -1,6 +1,5 @@
 """Sends the client's requests with httpx. No other file of this package uses httpx."""
 
-import asyncio
 import errno
 import os
 import socket
@@ -11,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from msgspec import structs
 
@@ -24,9 +23,14 @@ from weft.model.actor import ACTOR_HEADER
 from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
 from weft.model.keyring import Keyring
 from weft.model.url_redaction import redact
-from weft.runtime.http_pool import HttpPool
 from weft.runtime.https import causes_of, common_authorities, tls_failure
 from weft.runtime.httpx_import import httpx
+
+# Most programs have no event loop, and start sooner without asyncio.
+if TYPE_CHECKING:
+    import asyncio
+
+    from weft.runtime.http_pool import HttpPool
 
 # A waiting heartbeat holds one connection, and so does each thread that sends requests; more than this is a leak.
 _CONNECTIONS_MAX = 32
@@ -222,10 +226,16 @@ class AsyncHttpxHttp:
 
     async def close(self) -> None:
         """Close the connections of this event loop. Those of a loop that has ended are closed with it."""
+        import asyncio
+
         for pool in self._pools.pop(asyncio.get_running_loop(), {}).values():
             await pool.close()
 
-    def _pool(self, security: _Security) -> HttpPool:
+    def _pool(self, security: _Security) -> "HttpPool":
+        import asyncio
+
+        from weft.runtime.http_pool import HttpPool
+
         pools = self._pools.setdefault(asyncio.get_running_loop(), {})
         if security not in pools:
             settings = _settings(security, self._encryption)

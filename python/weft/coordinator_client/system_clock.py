@@ -1,6 +1,5 @@
 """The machine's own clock and randomness, for clients."""
 
-import asyncio
 import random
 import time
 
@@ -28,6 +27,8 @@ class AsyncSystemClock:
 
     async def sleep(self, duration_s: float) -> None:
         """Wait while other tasks run."""
+        import asyncio  # Most programs have no event loop, and start sooner without it.
+
         await asyncio.sleep(duration_s)
 
 

@@ -4,13 +4,15 @@ It ends as done, failed or cancelled, and the result stays the same. Awaiting ne
 eventfd readable, and the event loop then reads which of its transfers have ended. No engine thread calls Python.
 """
 
-import asyncio
 import weakref
 from collections.abc import Generator
-from typing import Final, Literal, cast
+from typing import TYPE_CHECKING, Final, Literal, cast
 
 from weft import _native
 from weft.model.durations import timeout_in_ms
+
+if TYPE_CHECKING:
+    import asyncio
 
 State = Literal["queued", "in_flight", "done", "failed", "cancelled"]
 
@@ -20,12 +22,12 @@ _TERMINAL: Final = frozenset({"done", "failed", "cancelled"})
 class _LoopNotifier:
     """One event loop's eventfd, and the futures that wait for transfers to end."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: "asyncio.AbstractEventLoop") -> None:
         self.notifier = _native.Notifier()
         self._waiting: dict[int, list[asyncio.Future[None]]] = {}
         loop.add_reader(self.notifier.fileno(), self._ended)
 
-    async def wait_for(self, loop: asyncio.AbstractEventLoop, native: _native.Transfer) -> None:
+    async def wait_for(self, loop: "asyncio.AbstractEventLoop", native: _native.Transfer) -> None:
         future = loop.create_future()
         # Transfers of two endpoints may have the same number; a future that was woken for the other one waits again.
         self._waiting.setdefault(native.id, []).append(future)
@@ -45,10 +47,10 @@ class _LoopNotifier:
                     future.set_result(None)
 
 
-_notifiers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopNotifier] = weakref.WeakKeyDictionary()
+_notifiers: "weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopNotifier]" = weakref.WeakKeyDictionary()
 
 
-def _notifier_of(loop: asyncio.AbstractEventLoop) -> _LoopNotifier:
+def _notifier_of(loop: "asyncio.AbstractEventLoop") -> _LoopNotifier:
     found = _notifiers.get(loop)
     if found is None:
         found = _notifiers[loop] = _LoopNotifier(loop)
@@ -117,6 +119,8 @@ class Transfer:
         return self._wait().__await__()
 
     async def _wait(self) -> int:
+        import asyncio  # Most programs have no event loop, and start sooner without it.
+
         loop = asyncio.get_running_loop()
         try:
             while not self.poll():

@@ -52,7 +52,11 @@ def describe_stalls(name: str, part: float, time: str, peak_bytes: int, free_byt
         f"{name} was stalled on memory for {min(part, 1.0):.0%} of {time}. The job's {peak} "
         f"{format_size(peak_bytes)}, and `--local {fitting_mib(peak_bytes)}MiB` would keep {kept} local"
     )
-    return sentence if peak_bytes <= free_bytes else f"{sentence}, but this machine or cgroup has {format_size(free_bytes)} free"
+    return (
+        sentence
+        if peak_bytes <= free_bytes
+        else f"{sentence}, but this machine or cgroup has {format_size(free_bytes)} free"
+    )
 
 
 def fitting_mib(peak_bytes: int) -> int:

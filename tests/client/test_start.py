@@ -1,0 +1,14 @@
+"""Programs and commands do not import what they rarely need."""
+
+import subprocess
+import sys
+
+import pytest
+
+
+@pytest.mark.parametrize("module", ["weft.client", "weft.cli.run.command", "weft.cli.status"])
+def test_asyncio_is_not_imported(module):
+    program = f"import sys, {module}; print('asyncio' in sys.modules)"
+    assert (
+        subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout == "False\n"
+    )
