@@ -1,7 +1,7 @@
 """An earlier release and this one in one cluster: one lends, the other borrows.
 
 This side compresses whatever the link, so that a peer that cannot read it would notice. The test of the handshake in
-`rust/transport/tests/compression.rs` is the short form.
+`rust/transport/tests/connections/compression.rs` is the short form.
 """
 
 import re
