@@ -153,7 +153,7 @@ table! {
     SYS_timer_create => [Fixed(1, SIGNAL_EVENT), Fixed(2, INT)],
     SYS_alarm | SYS_timer_getoverrun | SYS_timer_delete | SYS_timerfd_create => [],
 
-    // Signals. `signal_calls.rs` has the four calls that never reach the kernel.
+    // Signals. `signal_calls.rs` has the five calls that never reach the kernel.
     SYS_kill | SYS_tkill | SYS_tgkill | SYS_pidfd_open | SYS_pidfd_getfd => [],
     SYS_rt_sigsuspend => [Fixed(0, SIGNAL_SET)],
     SYS_rt_sigtimedwait => [Fixed(0, SIGNAL_SET), Fixed(1, SIGNAL_INFO), Fixed(2, PAIR)],
