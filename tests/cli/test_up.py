@@ -20,6 +20,7 @@ from weft import config
 from weft.cli.__main__ import weft
 from weft.cli.failure import CommandFailed
 from weft.cli.up import background, earlier_cluster, joining, leaving, lock
+from weft.cli.up.command import start_in_background
 from weft.cli.up.lock import LOCK_FILE, RunningLock, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.client import NodeMemoryInfo
@@ -108,6 +109,23 @@ def test_invitation_is_read_from_input() -> None:
     assert result.exit_code == 1
     assert "--join expects SECRET@HOST" in result.stderr
     assert "s3cret" not in result.output
+
+
+def test_piped_invitation_is_read_without_a_prompt() -> None:
+    command = [sys.executable, "-m", "weft.cli", "up", "--join", "-"]
+    done = subprocess.run(
+        command, input="s3cret@\n", capture_output=True, text=True, start_new_session=True, timeout=60, check=False
+    )
+    [line] = done.stderr.splitlines()
+    assert "--join expects SECRET@HOST" in line
+
+
+def test_background_start_gives_no_resource_warning(tmp_path: Path, monkeypatch, recwarn) -> None:
+    # The stand-in is still running when `Popen` is dropped.
+    monkeypatch.setattr("weft.cli.up.command.in_own_scope", lambda: ["sh", "-c", "sleep 0.5"])
+    with pytest.raises(CommandFailed, match="exited during startup"):
+        start_in_background(tmp_path)
+    assert [str(warning.message) for warning in recwarn] == []
 
 
 def test_invitation_is_read_once_while_waiting_for_the_cluster(monkeypatch):

@@ -13,6 +13,7 @@ import signal
 import socket
 import subprocess
 import sys
+import warnings
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -260,18 +261,21 @@ def start_in_background(directory: Path) -> None:
     """Start `weft up --foreground` without this terminal, and wait until it is ready. Raises CommandFailed."""
     scope = in_own_scope()
     reading, writing = os.pipe()
+    arguments = ("up", "--foreground", "--ready-fd", str(writing))
     with open(reading, "rb") as ready:  # noqa: PTH123 - it is a descriptor.
         try:
-            subprocess.Popen(  # noqa: S603 - this Python and this program
-                [*scope, sys.executable, "-P", "-m", "weft.cli", "up", "--foreground", "--ready-fd", str(writing)],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-                pass_fds=(writing,),
-                start_new_session=True,
-                cwd="/",
-                env=config.with_whole_paths(os.environ),
-            )
+            # The process is meant to outlive this one, so Python's warning that nobody waits for it is wrong.
+            with warnings.catch_warnings(action="ignore", category=ResourceWarning):
+                subprocess.Popen(  # noqa: S603 - this Python and this program
+                    [*scope, sys.executable, "-P", "-m", "weft.cli", *arguments],
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    pass_fds=(writing,),
+                    start_new_session=True,
+                    cwd="/",
+                    env=config.with_whole_paths(os.environ),
+                )
         finally:
             os.close(writing)
         if not select.select([ready], [], [], _NOTICE_S)[0]:

@@ -6,6 +6,7 @@ files are set aside, so the next cluster never gets an old secret or log.
 
 import os
 import socket
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -91,6 +92,9 @@ def _with_interface(invited: config.Invitation) -> config.Invitation:
 
 
 def _prompt() -> str:
+    """The invitation from a pipe or a file, or else from the terminal, which does not show it."""
+    if sys.stdin is not None and not sys.stdin.isatty():
+        return sys.stdin.readline().strip()
     return str(click.prompt("SECRET@HOST", hide_input=True, err=True))
 
 
