@@ -156,7 +156,8 @@ def losses_table(regions: Sequence[RegionInfo]) -> Table | None:
         for extent in _extents(info):
             if len(extent.replicas) == 1 and extent.index not in info.lost_extents:
                 losses = alone.setdefault(extent.replicas[0].node_id, {})
-                losses[info.name] = losses.get(info.name, 0) + extent.stripes * info.layout.stripe_bytes
+                name = info.alias or info.name
+                losses[name] = losses.get(name, 0) + extent.stripes * info.layout.stripe_bytes
     if not alone:
         return None
     table = new_table("if this machine fails", "these regions lose")

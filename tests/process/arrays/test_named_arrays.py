@@ -56,6 +56,13 @@ def test_array_is_opened_by_name_with_its_dtype_and_shape(pool: Pool) -> None:
         assert "x float32[600000, 4]" in pool.command(*command).stdout
 
 
+def test_losses_name_a_shared_value_as_it_was_shared(pool: Pool) -> None:
+    pool.cluster.share("settings", {"epochs": 10})
+    losses = pool.command("region", "list").stdout.partition("these regions lose")[2]
+    assert " of settings" in losses
+    assert "shared/" not in losses
+
+
 def test_bad_input_raises_what_numpy_users_expect_and_changes_nothing(pool: Pool) -> None:
     x, array = filled(pool), pool.cluster.array
     pool.cluster.region("plain", "2MiB")
@@ -75,6 +82,7 @@ def test_bad_input_raises_what_numpy_users_expect_and_changes_nothing(pool: Pool
         (TypeError, "Python objects", lambda: array("y", 3, [("a", "O")])),
         (TypeError, "has no size", lambda: array("y", 3, str)),
         (TypeError, "integer", lambda: array("y", (2.5,))),
+        (TypeError, "to store existing data", lambda: array("y", np.ones((2, 3)))),
         (MemoryError, r"cannot allocate uint8\[1073741824\].*lend", lambda: array("y", 1 << 30, "u1")),
         (errors.RegionNotFound, "give a shape", lambda: array("y")),
         (errors.RegionNotSealed, "seal it", x.map),

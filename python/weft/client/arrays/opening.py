@@ -112,7 +112,13 @@ def _plan(
 def _normalized(shape: ShapeLike, dtype: DTypeLike | None) -> tuple[np.dtype[Any], tuple[int, ...]]:
     """The dtype and shape that `numpy.zeros` would give: the dimensions of a subarray dtype move to the shape."""
     element = np.dtype(dtype)
-    lengths = tuple(map(operator.index, shape)) if isinstance(shape, Iterable) else (operator.index(shape),)
+    try:
+        lengths = tuple(map(operator.index, shape)) if isinstance(shape, Iterable) else (operator.index(shape),)
+    except TypeError:
+        raise TypeError(
+            "the shape must be an integer or a sequence of integers; to store existing data, create the array and "
+            "assign to it, as in array(name, data.shape, data.dtype)[...] = data"
+        ) from None
     if any(length < 0 for length in lengths):
         raise BadArgument(f"negative dimensions are not allowed, and the shape is {lengths}")
     if (axes := len(lengths + element.shape)) > _AXES_MAX:
