@@ -16,16 +16,13 @@ GUIDES = "\n".join(path.read_text() for path in (*MANUAL, *ROOT.glob("examples/*
 USED = set(re.findall(r"(?:[.`]|\b(?=[A-Z]))(\w+)\(", GUIDES))
 """Matched by name, so a guide that calls `x.read(` uses every method `read`."""
 WITHOUT_ERRORS = {
-    *("Cache.stats", "Member.transports", "Remote", "Transfer.cancel", "Transfer.poll"),
+    *("Cache.stats", "Member.transports", "PagerHandle.stop", "Remote", "Transfer.cancel", "Transfer.poll"),
     *("testing.Cluster", "testing.Cluster.online", "testing.Cluster.start", "testing.SimulatedLoop.run_until"),
     "testing.lender_machine.SimulatedMachine.kill",
 }
 EXCEPTIONS = {
     "Advert": "native; `Registration.advertise` has its error and its example",
     "Advert.encode": "the same",
-    "Client.place_job": "an example would need an inference engine; the reference of engines has one",
-    "Client.end_job": "the same",
-    "PagerHandle.stop": "only the reference names it; the examples use `with`",
     "Cluster": "programs call `connect`; the guide's call is that of `weft.testing`",
     "GpuReader": "an example would need a GPU",
     "GpuReader.read": "the same",

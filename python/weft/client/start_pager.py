@@ -204,7 +204,16 @@ class PagerHandle:
         atexit.register(self._exit, os.getpid())
 
     def stop(self) -> None:
-        """Stop the pager and stop serving peers. Stopping twice is harmless."""
+        """Stop the pager and stop serving peers, as the end of a `with` block does. Stopping twice is harmless.
+
+        If `start_pager` added this node to the cluster, the node leaves it.
+
+        >>> import mmap
+        >>> pager = weft.start_pager(mmap.mmap(-1, 8192), 8192, 0, 1)
+        >>> pager.stop()
+        >>> pager
+        <PagerHandle of node 0: 2 pages, stopped>
+        """
         if self._is_stopped:
             return
         self._is_stopped = True

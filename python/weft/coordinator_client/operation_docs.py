@@ -7,6 +7,13 @@ from weft.api.route import Route
 _FOUND: Final = '>>> created = client.found_cluster(name="lab")\n'
 _NODE: Final = 'client.register_node(node_id=0, hostname="ada", ip_address="10.0.0.3", cpu_count=8, memory_mb=16384)'
 _ENDPOINT: Final = 'client.register_endpoint(0, transport_type="tcp", tcp_addr="10.0.0.3", tcp_port=50051)'
+_ENGINE: Final = (
+    "This example needs a coordinator with `ORCHESTRATORD_CLOUD_PROFILE=true`.\n\n"
+    '>>> node = client.register_pool_node(node_id="gpu-1", machine_id="ada", address="http://ada:9200", pools=["p"])\n'
+    '>>> pool = {"pool_id": "p", "ready": True, "slots_free": 4, "slots_total": 4}\n'
+    '>>> reply = client.heartbeat("gpu-1", pools=[pool])\n'
+    ">>> job = client.place_job(lease_ms=60_000)\n"
+)
 _WORKLOAD: Final = "workload: 64 hexadecimal digits, or any other text, which is hashed."
 
 _DETAILS: Final[dict[str, tuple[list[str], str]]] = {
@@ -47,6 +54,24 @@ _DETAILS: Final[dict[str, tuple[list[str], str]]] = {
     "list_endpoints": (
         ["since: The `version` of an earlier response, or 0 to begin.", "source: The `source` of that response."],
         f"{_FOUND}>>> client.list_endpoints().endpoints\n{{}}",
+    ),
+    "place_job": (
+        [
+            "model: A model that the engine must have.",
+            "vram_bytes: How much free GPU memory the engine's pool must have.",
+            "devices: The names or numbers of devices that the pool must run on.",
+            "session: Jobs with the same session stay on one node while it has free slots.",
+            'placement: The node on which the job must run, as in `{"node_id": "gpu-1"}`.',
+            "strategy: `round-robin`, `least-loaded` or `random`. The default is the coordinator's.",
+            "priority: `interactive` or `batch`. Among waiting jobs, interactive ones go first.",
+            "wait_ms: How many milliseconds to wait for a free slot.",
+            "lease_ms: Hold the slot this long, or until `end_job`. Otherwise it is held until the next heartbeat.",
+        ],
+        f"{_ENGINE}>>> job.node_id, job.pool_id\n('gpu-1', 'p')",
+    ),
+    "end_job": (
+        ["placement_id: The `placement_id` of the reply from `place_job`."],
+        f"{_ENGINE}>>> client.end_job(job.placement_id)",
     ),
     "request_receipt": (
         [_WORKLOAD, "rf: The number of nodes to assign."],

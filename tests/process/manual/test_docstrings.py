@@ -8,6 +8,7 @@ import pytest
 
 import weft
 from tests.house.public_calls import CALLS
+from tests.process.conftest import start_coordinator
 from tests.process.manual.committee import start_committee
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
@@ -30,6 +31,14 @@ def committee():
         yield url, secret
 
 
+@pytest.fixture
+def cloud_profile():
+    """The URL and the secret of a coordinator at which GPU nodes can register."""
+    secret = "a secret for tests"
+    with Crew({"WEFT_SECRET": secret, "ORCHESTRATORD_CLOUD_PROFILE": "true"}, without=OWN_SETTINGS) as crew:
+        yield start_coordinator(crew), secret
+
+
 def has_committee(client):
     with contextlib.suppress(weft.errors.CommitteeNotFound):
         return client.show_committee()
@@ -41,6 +50,8 @@ def test_example(call, request, tmp_path, monkeypatch):
         pytest.importorskip("torch", reason="`make test-arrays` installs PyTorch")
     if "receipt" in call.name or "committee" in call.name:
         url, secret = request.getfixturevalue("committee")
+    elif "register_pool_node" in call.doc:
+        url, secret = request.getfixturevalue("cloud_profile")
     else:
         pool = request.getfixturevalue("own_pool" if "found_cluster" in call.doc else "pool")
         url, secret = pool.url, pool.secret
