@@ -39,12 +39,18 @@ fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
         set_errno(number);
         return -1;
     }
-    child_start::around(|| deferred_signals::around(fork))
+    deferred_signals::around(fork)
+}
+
+/// The same, for a function that returns the child's id to the parent.
+fn fork_and_return(fork: impl FnOnce() -> libc::pid_t) -> libc::pid_t {
+    let is_member = Access::shared().is_some_and(|access| access.process(|it| it.active_membership().is_some()));
+    if is_member { child_start::around(|| fork_if_served(fork)) } else { fork_if_served(fork) }
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn fork() -> libc::pid_t {
-    fork_if_served(|| FORK.get()())
+    fork_and_return(|| FORK.get()())
 }
 
 /// Forks inside the C library, as `daemon` does.
@@ -56,7 +62,7 @@ unsafe extern "C" fn forkpty(
     size: *const libc::winsize,
 ) -> libc::pid_t {
     // SAFETY: the caller's promise.
-    fork_if_served(|| unsafe { FORKPTY.get()(terminal, name, settings, size) })
+    fork_and_return(|| unsafe { FORKPTY.get()(terminal, name, settings, size) })
 }
 
 #[unsafe(no_mangle)]

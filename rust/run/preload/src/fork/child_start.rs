@@ -1,56 +1,64 @@
-//! Makes `fork` return in the parent only when the child has joined the job.
+//! Makes `fork` return in the parent when the child has joined the job, and then in the child.
 //!
 //! A child sleeps while it joins. A parent that waits until its child sleeps would mistake that for the child's first blocking call.
+//! Nor may the child get ahead: natively the parent continues first, and scripts rely on that.
 
 use std::cell::Cell;
 use std::ptr::null_mut;
-use std::sync::atomic::{AtomicPtr, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_SHARED, PROT_READ, PROT_WRITE};
+use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE};
 use weft_run_protocol::Latch;
 use weft_sys::clock;
-use weft_sys::memory::PAGE_BYTES;
 
 use crate::runtime::own_mappings;
 
 /// The child may be stopped or killed before it has joined.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PARENT_PATIENCE: Duration = Duration::from_secs(1);
+/// So may the parent. The child must not sleep meanwhile, so it yields.
+const CHILD_PATIENCE: Duration = Duration::from_millis(50);
 
-static PAGE: AtomicPtr<u8> = AtomicPtr::new(null_mut());
+/// Shared by a parent and its child. All zeros is a valid value.
+struct Meeting {
+    has_joined: Latch,
+    has_parent_resumed: AtomicBool,
+}
 
 thread_local! {
-    /// The latch of this thread's fork. If another thread forks before this one waits, it waits for that child instead.
-    static LATCH: Cell<Option<&'static Latch>> = const { Cell::new(None) };
+    static MEETING: Cell<Option<&'static Meeting>> = const { Cell::new(None) };
 }
 
-/// Called before a fork whose child will join, by one thread at a time.
-pub fn expect() {
-    let known = Some(PAGE.load(Ordering::Relaxed)).filter(|page| !page.is_null());
-    let Some(page) = known.or_else(|| own_mappings::reserve(PAGE_BYTES)) else { return };
-    PAGE.store(page, Ordering::Relaxed);
-    let (protection, flags) = (PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_FIXED);
-    // SAFETY: the address is reserved for this, and zeros are a latch. The page is new, so no earlier child shares it.
-    let latch = unsafe {
-        let at = own_mappings::mmap(page.cast(), PAGE_BYTES, protection, flags, -1, 0);
-        (at != MAP_FAILED).then(|| &*at.cast::<Latch>())
-    };
-    LATCH.set(latch.inspect(|latch| latch.close()));
-}
-
-/// Called by the child.
-pub fn report() {
-    LATCH.take().inspect(|latch| latch.open());
-}
-
-/// Calls `fork`, and waits for the child if it is [expected](expect).
+/// Calls `fork`, whose child will join the job.
 pub fn around(fork: impl FnOnce() -> libc::pid_t) -> libc::pid_t {
-    LATCH.take();
-    let child = fork();
-    if let Some(latch) = LATCH.take().filter(|_| child > 0) {
-        let began = clock::now();
-        let rest = || PATIENCE.checked_sub(clock::since(began))?.try_into().ok();
-        while rest().is_some_and(|rest| latch.wait(&rest)) {}
+    let (len, flags) = (size_of::<Meeting>(), MAP_SHARED | MAP_ANONYMOUS);
+    // SAFETY: a new mapping replaces nothing.
+    let at = unsafe { own_mappings::mmap(null_mut(), len, PROT_READ | PROT_WRITE, flags, -1, 0) };
+    if at == MAP_FAILED {
+        return fork();
     }
+    // SAFETY: it has zeros, and stays mapped until its last use.
+    let meeting = unsafe { &*at.cast::<Meeting>() };
+    meeting.has_joined.close();
+    let outer = MEETING.replace(Some(meeting));
+    let child = fork();
+    MEETING.set(outer);
+    if child > 0 {
+        let began = clock::now();
+        let rest = || PARENT_PATIENCE.checked_sub(clock::since(began))?.try_into().ok();
+        while rest().is_some_and(|rest| meeting.has_joined.wait(&rest)) {}
+        meeting.has_parent_resumed.store(true, Ordering::Relaxed);
+    }
+    own_mappings::unmap(at.cast(), len);
     child
+}
+
+/// Called by the child when it has joined. It does nothing outside [`around`].
+pub fn meet_parent() {
+    let Some(meeting) = MEETING.take() else { return };
+    meeting.has_joined.open();
+    let began = clock::now();
+    while !meeting.has_parent_resumed.load(Ordering::Relaxed) && clock::since(began) < CHILD_PATIENCE {
+        std::thread::yield_now();
+    }
 }

@@ -88,9 +88,6 @@ extern "C" fn prepare() {
     deferred_signals::begin();
     let (signals, access) = (BlockedSignals::new(), Access::exclusive());
     access.iter().for_each(|access| access.process(find_wiped_mappings));
-    if access.as_ref().is_some_and(|access| access.process(|process| process.active_membership().is_some())) {
-        child_start::expect();
-    }
     let announcement = access.as_ref().and_then(|access| access.process(announce));
     FORK.set(Some(ManuallyDrop::new(Fork { heap, signals, announcement, access })));
 }
@@ -140,7 +137,7 @@ unsafe extern "C" fn begin_child() {
         access.process(|process| take_over(process, announcement));
     }
     heap.release_in_child();
-    child_start::report();
+    child_start::meet_parent();
     drop(signals);
 }
 
