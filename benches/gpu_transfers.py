@@ -14,10 +14,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.dataplane.gpus import VARIABLE, Driver, GpuArray, build_double
-from tests.process.programs.gpu_owner import SECRET
-
 from benches.rounds import ROUNDS, beside, paired
+from harness.gpu.driver import VARIABLE, Driver, GpuArray, build_double
+from harness.gpu.owner import SECRET
 from weft.dataplane.endpoint import Advert, Endpoint, Peer
 
 SIZES = (64 << 10, 1 << 20, 64 << 20)
@@ -29,7 +28,7 @@ class Owner:
     """A process that shares memory of one kind, and the connection to it."""
 
     def __init__(self, stack: ExitStack, endpoint: Endpoint, kind: str) -> None:
-        command = [sys.executable, "-m", "tests.process.programs.gpu_owner", kind, str(SIZES[-1])]
+        command = [sys.executable, "-m", "harness.gpu.owner", kind, str(SIZES[-1])]
         told = json.loads(stack.enter_context(beside(command)))
         self.peer: Peer = stack.enter_context(endpoint.connect(bytes.fromhex(told["metadata"])))
         self.advert = Advert(bytes.fromhex(told["advert"]))

@@ -13,9 +13,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.fakes import FakeClock
-
 import weft
+from harness.fakes import FakeClock
 from weft.agent.rtt_schedule import PeerAddress, Peers
 from weft.coordinator.app import Coordinator, Limits
 from weft.core.silent_nodes import NODE_LOST_MS

@@ -19,11 +19,11 @@ from pathlib import Path
 
 import asyncpg
 import nats
-from tests.core_harness import CoreHarness, register_node
-from tests.journal_servers import NatsServer, PostgresServer, find_nats_server, find_postgres
 
 from benches.rounds import Row, Sample, heading, in_turn
 from benches.servers import coordinator
+from harness.core import CoreHarness, register_node
+from harness.journal_servers import NatsServer, PostgresServer, find_nats_server, find_postgres
 from weft.journal import Journal, SqliteJournal, open_shared_journal
 from weft.model.batch import SealedBatch
 from weft.model.ids import Position

@@ -17,9 +17,9 @@ from typing import NamedTuple
 import numpy as np
 
 import weft
-from benches.far.memory_limit import confine, control_group
-from benches.far.unavailable import if_available
 from benches.rounds import PROGRAM_SECONDS_MAX, Row, Sample, heading, in_turn
+from harness.cgroups import confine, control_group
+from harness.unavailable import if_available
 from weft.cli.demo.cluster import OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 

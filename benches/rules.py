@@ -5,8 +5,7 @@ import json
 import time
 import tracemalloc
 
-from tests.core_harness import CoreHarness
-
+from harness.core import CoreHarness
 from weft.coordinator.writer.writer import BATCH_COMMANDS_MAX
 from weft.core.hash_ring import RING_POINTS_MAX, Ring, RingNode
 from weft.core.replay import follow

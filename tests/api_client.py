@@ -10,7 +10,7 @@ from typing import Any
 
 import httpx
 
-from tests.fakes import SECRET, CountingRandom, FakeClock
+from harness.fakes import SECRET, CountingRandom, FakeClock
 from weft.coordinator.app import Coordinator, Limits
 from weft.journal import Journal, MemoryJournal, SqliteJournal
 from weft.model.ids import Incarnation

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.gpu.driver import VARIABLE, Driver, build_double
+from harness.journal_servers import NatsCluster, NatsServer, PostgresServer
 from tests.api_client import ApiClient, FakeLender, running_coordinator
 from tests.availability.lab import Lab
-from tests.dataplane.gpus import VARIABLE, Driver, build_double
-from tests.journal_servers import NatsCluster, NatsServer, PostgresServer
 from tests.markers import settings_of
 from tests.short_suite import is_short, may_have_short_tests
 from weft.cli.demo.cluster import OWN_SETTINGS

@@ -11,9 +11,9 @@ import numpy as np
 import pytest
 from benches.far import suite
 from benches.far.jobs import JOBS, checksum
-from benches.far.swap import file_area, uninterrupted
 from benches.rounds import ProgramKilled, Sample
 
+from harness.swap import file_area, uninterrupted
 from weft.cli.run.control_group import find_swap_limit, parent_group
 from weft.model.errors import NotSupported
 

@@ -27,8 +27,8 @@ lint: build
 	@$(SET_UP) short-tools
 	@echo "weft: checking format, lint and types"
 	@$(call WITH_COMPONENT,fmt,rustfmt,--all --check)
-	@$(VENV)/bin/ruff format --quiet --check python tests benches examples docs/site/conf.py
-	@$(VENV)/bin/ruff check --quiet python tests benches examples docs/site/conf.py
+	@$(VENV)/bin/ruff format --quiet --check python harness tests benches examples docs/site/conf.py
+	@$(VENV)/bin/ruff check --quiet python harness tests benches examples docs/site/conf.py
 	@$(PYTHON) -m mypy
 
 QUICK := tests/model tests/core tests/api tests/serve tests/coordinator tests/client
@@ -136,7 +136,7 @@ test-datasets: build  ## the dataset cache against its sources for SEEDS=1000, o
 
 test-nfs: build  ## the dataset cache against the kernel's NFS server for SEEDS=5, in a guest
 	@$(SET_UP) tools guests modules nfs
-	@$(call PRECOMPILE,tests)
+	@$(call PRECOMPILE,harness tests)
 	@SEEDS=$(SEEDS) SEED=$(SEED) $(PYTHON) -m tests.kernels.nfs
 
 test-slurm: build  ## weft job and weft run under Debian's Slurm on up to four machines, for users without privileges; as root
@@ -161,9 +161,9 @@ test-rdma: build  ## real verbs in guests whose kernel has RDMA in software: lan
 
 test-zswap: build  ## weft run in a guest with cgroup v2: shared cgroups, OOM kills, and --swap with and without zswap
 	@$(SET_UP) tools guests modules
-	@$(call PRECOMPILE,benches)
-	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.jobs_in_cgroup_v2
-	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.swap_behind_zswap
+	@$(call PRECOMPILE,harness)
+	@$(PYTHON) -m harness.guests -- $(PYTHON) -m tests.hardware.jobs_in_cgroup_v2
+	@$(PYTHON) -m harness.guests -- $(PYTHON) -m tests.hardware.swap_behind_zswap
 
 test-kernels: build  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks gate sweep" select
 	@$(SET_UP) tools guests modules sweep
@@ -171,8 +171,8 @@ test-kernels: build  ## paging and fork as an ordinary user, in guests with Debi
 
 test-systemd: build  ## the manual's systemd services, in a guest
 	@$(SET_UP) tools guests modules systemd
-	@$(call PRECOMPILE,benches)
-	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.systemd_services
+	@$(call PRECOMPILE,harness)
+	@$(PYTHON) -m harness.guests -- $(PYTHON) -m tests.hardware.systemd_services
 
 # Without a GPU, everything but the kernel's hardware tests runs on a double of CUDA's driver.
 test-gpu: build  ## GPU memory of 8 B to 1 GiB between two processes; on a GPU where there is one

@@ -10,10 +10,10 @@ import sys
 from dataclasses import asdict
 
 from benches.arrays import mpi_rows, ray_broadcast
-from benches.far.unavailable import if_available
-from benches.links import network
 from benches.links.lender import lenders
 from benches.rounds import ROUNDS, Row, end_run, heading, measured, selected, shown
+from harness import network
+from harness.unavailable import if_available
 
 _ISOLATED = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 _ROUND_TRIP_MS = 4

@@ -17,8 +17,8 @@ import pyarrow.compute
 import weft
 from benches.arrays.comparison import COLUMNS, TABLE_COLUMNS, timed
 from benches.far.suite import two_lenders
-from benches.far.swap import meminfo_bytes
 from benches.rounds import ROUNDS, Row, Sample, end_run, heading, in_turn
+from harness.swap import meminfo_bytes
 
 TIMES = 10
 _BOUND = "≤ 1.20"

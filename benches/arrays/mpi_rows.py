@@ -15,11 +15,11 @@ from pathlib import Path
 import numpy as np
 
 from benches.crews import DEADLINE_S, Host, loopback_cluster, reply
-from benches.far.unavailable import Unavailable
 from benches.hosts.content import ROW_BYTES, table
 from benches.hosts.worker import BATCH_ROWS, received_bytes
-from benches.links import network
 from benches.rounds import Row, Sample, heading, in_turn
+from harness import network
+from harness.unavailable import Unavailable
 
 _BATCHES = 100
 # UCX cannot connect through `lo`. Traffic to the address of `eth0` also passes over loopback.

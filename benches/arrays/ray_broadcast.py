@@ -18,10 +18,10 @@ from typing import Any
 import numpy as np
 
 from benches.crews import DEADLINE_S, Host, reply
-from benches.far.unavailable import Unavailable
 from benches.hosts.cluster import COUNTS, MEGABITS, MIB, cluster, read_everywhere, together
 from benches.hosts.content import table
 from benches.rounds import ROUNDS, Row, heading, shown
+from harness.unavailable import Unavailable
 from weft.cli.demo.crew import Child
 
 _PORT = 6_379

@@ -13,9 +13,9 @@ from dataclasses import asdict
 from pathlib import Path
 
 from benches.crews import DEADLINE_S, Host, loopback_cluster
-from benches.datasets.servers import BUCKET, ask, entered, s3_settings, serve_s3, start_worker
-from benches.links import network
 from benches.rounds import ROUNDS, Row, end_run, heading, in_turn, selected, shown
+from harness import network
+from harness.datasets.servers import BUCKET, ask, entered, s3_settings, serve_s3, start_worker
 
 _FILES, _FILE_BYTES, _THREADS, _ROUND_TRIP_MS = 200, 100_000, 4, 20
 _SCANNED_MIB, _MANY_FILES = 512, 1_000_000

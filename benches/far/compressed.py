@@ -16,13 +16,13 @@ from functools import partial
 
 from benches.far import unchanged
 from benches.far.suite import PEAK_MIB, Environment, two_lenders
-from benches.far.swap import zram_area
-from benches.far.unavailable import if_available
 from benches.far.unchanged import LOCAL_BYTES_MIN, RUN_S_MAX, SHARES, ProgramFailed, Ran
 from benches.far.zram import run_with_zram
-from benches.links import network
 from benches.links.lender import lenders
 from benches.rounds import Row, figure
+from harness import network
+from harness.swap import zram_area
+from harness.unavailable import if_available
 
 RANDOM = "random content"
 PROGRAMS = {name: command for name, command in unchanged.PROGRAMS.items() if name not in unchanged.STATIC}

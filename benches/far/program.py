@@ -12,8 +12,8 @@ from pathlib import Path
 import numpy as np
 
 from benches.far.jobs import JOBS, SCRATCH_BYTES, Job, Words, checksum
-from benches.far.memory_limit import confine
 from benches.far.region import Sample, measured_in
+from harness.cgroups import confine
 
 
 def main() -> None:

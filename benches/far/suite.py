@@ -15,11 +15,11 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from pathlib import Path
 
 from benches.far.jobs import JOBS
-from benches.far.memory_limit import control_group
-from benches.far.swap import ENDING, file_area, swapped_to, zram_area
-from benches.far.unavailable import if_available
 from benches.rounds import OUT, ProgramKilled, Row, Sample, figure, floor_program, heading, in_turn, measured, show
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
+from harness.cgroups import control_group
+from harness.swap import ENDING, file_area, swapped_to, zram_area
+from harness.unavailable import if_available
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 

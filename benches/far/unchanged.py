@@ -26,10 +26,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benches.far.suite import TRIES_MAX, Environment, ended_by_signals, two_lenders
-from benches.far.swap import file_area, swapped_to
 from benches.far.swap_path import show_page_times
 from benches.rounds import OUT, Row, figure, meanwhile
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
+from harness.swap import file_area, swapped_to
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.cli.run.swap import find_swap_obstacle
 

@@ -7,9 +7,9 @@ of that size would. The kernel kills a program that does not fit.
 from collections.abc import Callable
 from pathlib import Path
 
-from benches.far.memory_limit import charged_for, control_group
-from benches.far.swap import swapped_to, zram_area
 from benches.far.unchanged import Ran
+from harness.cgroups import charged_for, control_group
+from harness.swap import swapped_to, zram_area
 from weft.cli.run.control_group import ControlGroup
 
 _USED = 2

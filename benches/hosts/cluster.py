@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from benches.crews import Host, cluster_settings, reply
-from benches.links import network
 from benches.rounds import Sample
+from harness import network
 from weft.cli.demo.cluster import COORDINATOR, start_coordinator, start_node
 from weft.cli.demo.crew import Child
 

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from benches.far.unavailable import if_available
 from benches.hosts.cluster import COUNTS, MEGABITS, MIB, cluster, read_everywhere, together
 from benches.rounds import Row, Sample, heading, in_turn, selected
+from harness.unavailable import if_available
 from weft.cli.demo.crew import Child
 
 

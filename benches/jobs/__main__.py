@@ -14,7 +14,6 @@ from functools import partial
 from pathlib import Path
 
 from benches.far.suite import ended_by_signals
-from benches.far.unavailable import if_available
 from benches.far.unchanged import ROUNDS, local_bytes_of
 from benches.jobs.catalogue import JOBS, OTHER_JOBS, prepare
 from benches.jobs.costs import cost_lines
@@ -22,6 +21,7 @@ from benches.jobs.modes import DEFAULT_MODES, MODES, WEFT_MODES, Setup
 from benches.jobs.results import HEADING, Result, mean_lines
 from benches.jobs.sampled_run import Launch, Outcome, run_sampled
 from benches.rounds import OUT, end_run
+from harness.unavailable import if_available
 
 
 def measure(job: str, folder: Path, options: argparse.Namespace) -> list[Result]:

@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from benches.far.unavailable import Unavailable
+from harness.unavailable import Unavailable
 
 THREADS = "8"
 THREAD_SETTINGS = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), THREADS)

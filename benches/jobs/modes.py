@@ -6,12 +6,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from benches.far.memory_limit import charged_for, control_group, limit_file, throttled_disk
 from benches.far.suite import two_lenders
-from benches.far.swap import file_area, swapped_to, zswap, zswap_pool_bytes
 from benches.jobs.sampled_run import Launch
-from benches.links import network
 from benches.links.lender import lenders
+from harness import network
+from harness.cgroups import charged_for, control_group, limit_file, throttled_disk
+from harness.swap import file_area, swapped_to, zswap, zswap_pool_bytes
 from weft.model.constants import MIB
 
 _ROUND_TRIP_MS = 0.5

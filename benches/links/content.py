@@ -11,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
-from benches.far.unavailable import Unavailable
+from harness.unavailable import Unavailable
 
 _TREES = ("/usr/bin", "/usr/lib", "/usr/include", "/usr/share")
 _START_S = 10.0

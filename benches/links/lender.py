@@ -9,8 +9,8 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from benches.links import network
 from benches.rounds import beside
+from harness import network
 from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 

@@ -14,8 +14,8 @@ import numpy as np
 
 import weft
 from benches.far.jobs import SCRATCH_BYTES, Words
-from benches.far.memory_limit import confine
 from benches.far.region import Sample, measured_in
+from harness.cgroups import confine
 
 LOCAL = 0.5
 _CHUNK_WORDS = 1 << 17

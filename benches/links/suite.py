@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benches.far.memory_limit import control_group, throttled_disk
-from benches.far.unavailable import if_available
-from benches.links import network
 from benches.links.content import CONTENTS
 from benches.links.lender import lenders
 from benches.links.program import PAGES
 from benches.rounds import ROUNDS, Row, Sample, heading, in_turn, measured, shown
+from harness import network
+from harness.cgroups import control_group, throttled_disk
+from harness.unavailable import if_available
 
 MIB = int(os.environ.get("WEFT_BENCH_LINK_MIB", "128"))
 _SPEEDS = {"10 Gbit/s": 10_000, "1 Gbit/s": 1_000, "100 Mbit/s": 100}

@@ -15,8 +15,8 @@ from typing import NoReturn
 import numpy as np
 
 import weft
-from benches.links.network import LENDER_ADDRESS
 from benches.rounds import Sample, floor_path
+from harness.network import LENDER_ADDRESS
 from weft.dataplane import RegionMemory
 from weft.model.constants import MIB
 

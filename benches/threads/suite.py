@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from benches.far.unavailable import if_available
-from benches.links import network
 from benches.links.lender import lenders
 from benches.rounds import Row, Sample, beside, heading, in_turn, measured
 from benches.threads.program import REGION_MIB
+from harness import network
+from harness.unavailable import if_available
 
 _PROGRAM = (sys.executable, "-m", "benches.threads.program")
 _ROUND_TRIPS_MS = (0.0, 0.5, 2.0)

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from harness.fakes import FakeClock
 from tests.api_client import ApiClient, running_coordinator
 from tests.availability.lab import ALL, Chance
-from tests.fakes import FakeClock
 from weft.availability.layer import LayerHealth, commit_to
 from weft.availability.layers import MemoryLayer
 from weft.model.availability import LAYER_BLOB_BYTES_MAX, AvailabilityPolicy, Role

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.core_harness import register_node
-from tests.fakes import SECRET
+from harness.core import register_node
+from harness.fakes import SECRET
 from weft.availability.layer import Commitment
 from weft.availability.layers import MemoryLayer
 from weft.availability.notes import Notes

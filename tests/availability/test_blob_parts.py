@@ -7,10 +7,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from harness.core import CoreHarness, register_node
 from tests.availability.lab import KEY, POLICY, Lab
 from tests.availability.stages import CelestiaStage, check_health, open_stage
 from tests.availability.test_log_assembly import rebuild
-from tests.core_harness import CoreHarness, register_node
 from weft.availability.blob_parts import CELESTIA_BLOB_BYTES_MIN, PARTED_BYTES_MIN, PartAssembler, find_blob, wrap_batch
 from weft.availability.layer import LayerHealth, Receipt, commit_to
 from weft.availability.layers import MemoryLayer

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.core import CoreHarness, append_all, register_node
 from tests.availability.stages import CelestiaStage
-from tests.core_harness import CoreHarness, append_all, register_node
 from weft.availability.layer import Cursor, commit_to, without_archive
 from weft.availability.notes import Notes
 from weft.availability.snapshots import SNAPSHOT_AGE_MS, LayerSnapshots

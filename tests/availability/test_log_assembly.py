@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from tests.core_harness import CoreHarness, append_all, register_node
-from tests.fakes import SECRET, CountingRandom, FakeClock
+from harness.core import CoreHarness, append_all, register_node
+from harness.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.catalogue import Catalogue
 from weft.availability.layer import Cursor, Kept, Scan
 from weft.availability.layers import MemoryLayer

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.core import CoreHarness, register_node, replay
 from tests.availability.stages import PUBLISHER, STAGES, open_stage
-from tests.core_harness import CoreHarness, register_node, replay
 from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.core.replay import follow
 from weft.core.state import state_digest

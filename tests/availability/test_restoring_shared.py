@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.core import append_all, register_node
+from harness.fakes import SECRET, CountingRandom, FakeClock
 from tests.api_client import running_coordinator
 from tests.availability.lab import list_as_earlier_version
 from tests.availability.test_log_assembly import CORE, HALF, KEY, LOG, blobs_of, forked, make_core
 from tests.coordinator.test_recovering import Server
-from tests.core_harness import append_all, register_node
-from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.layers import MemoryLayer
 from weft.availability.log_assembly import JournalTarget
 from weft.config import read_coordinator_settings

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.waiting import DEADLINE_S
+from harness.waiting import DEADLINE_S
 from weft.cli.demo.crew import Crew
 from weft.cli.failure import CommandFailed
 

@@ -10,9 +10,9 @@ import pytest
 import uvicorn
 from click.testing import CliRunner, Result
 
+from harness.fakes import FakeClock
 from tests.api_client import running_coordinator
 from tests.availability.lab import ALL, Chance
-from tests.fakes import FakeClock
 from weft.availability.layers import MemoryLayer
 from weft.cli.__main__ import weft
 from weft.model.availability import AvailabilityPolicy, Role

@@ -5,7 +5,7 @@ import time
 import pytest
 
 import weft
-from tests.waiting import wait_until
+from harness.waiting import wait_until
 from weft.errors import BadArgument, Busy, WeftError
 
 

@@ -26,8 +26,8 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
+from harness.fakes import SECRET, CountingRandom, FakeClock
 from tests.api_client import ApiClient, FakeLender
-from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.api.openapi import describe
 from weft.api.routes import ROUTES, Route
 from weft.coordinator.app import Coordinator, Limits

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.core_harness import CoreHarness, append_all, register_node
+from harness.core import CoreHarness, append_all, register_node
 from weft.journal import Journal, MemoryJournal, SqliteJournal, open_journal
 from weft.journal.sqlite import FILE_NAME
 from weft.model.batch import SealedBatch

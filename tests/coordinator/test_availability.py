@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from harness.core import register_node
 from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.availability.lab import INTERVAL_MS, POLICY, KeptJournal, Lab
 from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
-from tests.core_harness import register_node
 from weft.availability.layer import LayerHealth
 from weft.availability.shipping import Shipping
 from weft.model.availability import Acknowledgement, LayerStanding

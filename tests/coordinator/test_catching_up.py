@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.core import CoreHarness, register_node
+from harness.fakes import FakeClock
 from tests.coordinator.test_recovering import KEY, Server, offline_ledger, settings_of, start, write_journal
-from tests.core_harness import CoreHarness, register_node
-from tests.fakes import FakeClock
 from weft.coordinator.recovery.choosing import ASIDE
 from weft.core.snapshot import describe
 from weft.journal import SqliteJournal

@@ -3,9 +3,9 @@
 import asyncio
 from typing import Any
 
+from harness.fakes import CountingRandom
 from tests.api_client import FakeLender, node_body, running_coordinator
 from tests.coordinator.test_watch import watching
-from tests.fakes import CountingRandom
 from weft.availability.layers import MemoryLayer
 from weft.coordinator.app import Limits
 from weft.journal import MemoryJournal

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fakes import FakeClock
+from harness.fakes import FakeClock
 from weft.coordinator.liveness.pool_and_load_reports import POOLS_PER_NODE_MAX, NodeObservations
 from weft.coordinator.scheduling.session_slots import Jobs
 from weft.core.engine_choice import Candidate, JobNeeds

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.core_harness import register_node
-from tests.fakes import CountingRandom, FakeClock
+from harness.core import register_node
+from harness.fakes import CountingRandom, FakeClock
 from weft.coordinator.writer.leader_election import LeaderElection
 from weft.coordinator.writer.writer import Writer, internal_cause
 from weft.journal import MemoryJournal

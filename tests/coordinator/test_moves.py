@@ -2,9 +2,9 @@
 
 from collections import Counter
 
+from harness.core import CoreHarness, core_with_lenders, register_node
+from harness.fakes import FakeClock
 from tests.core.test_extent_replica_plan import NAME, core_with_region, holders, region_of, reports, settle
-from tests.core_harness import CoreHarness, core_with_lenders, register_node
-from tests.fakes import FakeClock
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.scheduling.extent_moves import Moves
 from weft.core.extent_replica_plan import Seen, due

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.core import append_all
 from tests.availability.lab import INTERVAL_MS, KEY, POLICY, Lab, until
 from tests.coordinator.outages import E, P, S, outage
 from tests.coordinator.test_catching_up import read_log
-from tests.core_harness import append_all
 from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.coordinator.app import Limits
 from weft.core.state import state_digest

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.fakes import SECRET, CountingRandom, FakeClock
 from tests.api_client import ApiClient, node_body, running_coordinator
-from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.layers import MemoryLayer
 from weft.coordinator.app import Limits
 from weft.coordinator.recovery.rebuild import restore_from_journal

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.core_harness import append_all, core_with_nodes
-from tests.fakes import SECRET, CountingRandom, FakeClock
+from harness.core import append_all, core_with_nodes
+from harness.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.catalogue import survey_layers
 from weft.availability.layers import MemoryLayer
 from weft.config import CoordinatorSettings, read_coordinator_settings

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from harness.fakes import SECRET
 from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator
-from tests.fakes import SECRET
 from weft.coordinator.writer.writer import internal_cause
 from weft.journal import SqliteJournal
 from weft.model.attachment import Mode, Right

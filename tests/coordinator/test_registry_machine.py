@@ -9,7 +9,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from tests.fakes import SECRET, CountingRandom, FakeClock
+from harness.fakes import SECRET, CountingRandom, FakeClock
 from weft.coordinator.app import Coordinator, Limits
 from weft.core.replay import follow
 from weft.core.state import State, state_digest

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from harness.core import append_all, core_with_nodes, register_node
+from harness.fakes import SECRET, CountingRandom, FakeClock
 from tests.availability.lab import list_as_earlier_version
 from tests.coordinator.test_recovering import Server, settings_of, start
-from tests.core_harness import append_all, core_with_nodes, register_node
-from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.cursors import Cursors
 from weft.availability.layer import commit_to
 from weft.availability.layers import MemoryLayer

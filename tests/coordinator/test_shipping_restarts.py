@@ -6,9 +6,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from harness.core import register_node
 from tests.availability.lab import CLUSTER, KEY, POLICY, Chance, Lab, list_as_earlier_version, until
 from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
-from tests.core_harness import register_node
 from weft.availability.layer import commit_to
 from weft.availability.layers import MemoryLayer
 from weft.coordinator.writer.writer import Writer

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from harness.fakes import FakeClock
 from tests.api_client import ApiClient, running_coordinator
 from tests.coordinator.pools import heartbeat, join, place, refusal
 from tests.coordinator.test_admission import outcome, queued, request_placement
-from tests.fakes import FakeClock
 from weft.coordinator.scheduling.session_slots import Jobs
 from weft.core.engine_choice import Candidate, JobNeeds
 from weft.model.engine_pool import PoolSnapshot

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.core import CoreHarness, append_all, register_node
 from tests.api_client import running_coordinator
-from tests.core_harness import CoreHarness, append_all, register_node
 from weft.journal import SqliteJournal
 from weft.model.commands import DrainNode, ResumeNode
 from weft.model.ids import NodeId

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.core import append_all
 from tests.availability.lab import KeptJournal, Lab
-from tests.core_harness import append_all
 from weft.model.availability import Role
 from weft.model.errors import JournalDamaged, Misconfigured, WeftError
 from weft.model.ids import Position

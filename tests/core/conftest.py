@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.core_harness import CoreHarness, core_with_lenders
+from harness.core import CoreHarness, core_with_lenders
 from weft.model.commands import ConfirmRegion, PlanRegion
 from weft.model.ids import RegionName
 from weft.model.stripes import STRIPE_BYTES

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.core_harness import CoreHarness, core_with_lenders, replay
+from harness.core import CoreHarness, core_with_lenders, replay
 from weft.core.array_generations import takes_writers
 from weft.core.region import existing_region
 from weft.core.snapshot import describe, restore

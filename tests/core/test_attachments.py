@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.core_harness import CoreHarness
+from harness.core import CoreHarness
 from weft.core.holdings import target_generation
 from weft.model.attachment import Closing, Mode
 from weft.model.commands import CloseAttachment, ConfirmRegion, OpenAttachment, PlanRegion, SealRegion

@@ -8,7 +8,7 @@ from types import MappingProxyType
 import msgspec
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from harness.core import CoreHarness, register_node
 from weft.core.extent_rebalancing import ExtentHeat, Move, even_out, make_room, move_away, move_nearer
 from weft.core.extent_replica_plan import Seen, due, held_memory, is_at_rest
 from weft.core.lender_reports import LenderReport

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import structs
 
-from tests.core_harness import CoreHarness, register_node
+from harness.core import CoreHarness, register_node
 from weft.core.state import Draft, State, View, by_free_memory
 from weft.model.commands import AdmitBeat
 from weft.model.ids import Incarnation, NodeId

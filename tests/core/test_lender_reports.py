@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.core_harness import CoreHarness
+from harness.core import CoreHarness
 from weft.core.lender_reports import UNATTACHED_MS_MAX, LenderReport, next_command
 from weft.model.commands import Command, ConfirmRegion, DeleteRegion, FailRegion, FinishRegion, LoseExtents, PlanRegion
 from weft.model.ids import Generation, Incarnation, NodeId, RegionId, RegionName

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from harness.core import CoreHarness, register_node
 from weft.core.holdings import target_generation
 from weft.model.commands import (
     AdmitBeat,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.core_harness import CoreHarness, replay
+from harness.core import CoreHarness, replay
 from weft.core.object_names import existing_name
 from weft.core.state import state_digest
 from weft.model.commands import NameObject, RegisterObject

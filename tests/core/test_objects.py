@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from tests.core_harness import CoreHarness, register_node, replay
+from harness.core import CoreHarness, register_node, replay
 from weft.core.object import existing_object
 from weft.core.state import state_digest
 from weft.model.commands import (

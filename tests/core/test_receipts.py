@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.core_harness import CoreHarness, replay
+from harness.core import CoreHarness, replay
 from weft.core import receipt
 from weft.core.receipt import claims_between, marks_of, signed_claim
 from weft.core.snapshot import describe, restore

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.core_harness import CoreHarness, core_with_lenders, register_node
+from harness.core import CoreHarness, core_with_lenders, register_node
 from weft.core.holdings import target_extents, target_generation
 from weft.model.attachment import Mode
 from weft.model.commands import (

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.core_harness import CoreHarness, register_node, replay
+from harness.core import CoreHarness, register_node, replay
 from weft.core.dispatch import APPLICATIONS, DECISIONS
 from weft.core.replay import follow
 from weft.core.state import State, state_digest

@@ -1,6 +1,6 @@
 """A log that was set back to an older copy gives out no number that nodes and lenders have seen already."""
 
-from tests.core_harness import CoreHarness, core_with_lenders, replay
+from harness.core import CoreHarness, core_with_lenders, replay
 from weft.core.holdings import target_generation
 from weft.core.snapshot import capture, describe, restore
 from weft.core.state import state_digest

@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from harness.core import CoreHarness, register_node
 from weft.core.silent_nodes import TABLE, NodeTimeouts, Signal, Standing, judge, standing, step
 from weft.model.commands import AdmitBeat, DescribeNode, DrainNode, GiveUpNode, PurgeNode, ResumeNode
 from weft.model.events import (

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from tests.core_harness import CoreHarness, register_node, replay
+from harness.core import CoreHarness, register_node, replay
 from weft.core.replay import follow
 from weft.core.snapshot import Snapshot, capture, describe, parse_snapshot, restore, snapshot_bytes
 from weft.core.state import State, state_digest

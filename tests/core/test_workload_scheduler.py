@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.core_harness import CoreHarness, replay
+from harness.core import CoreHarness, replay
 from weft.core.state import state_digest
 from weft.core.workload_scheduler import NodeScore, choose, judge, scheduler_config, score
 from weft.model.commands import ConfigureScheduler, DestroyCluster

@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.browser import BrowserPage, open_browser
 from tests.dashboard.test_page import picture
 from tests.terminal import Terminal
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 from weft.client import Client

@@ -8,11 +8,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from harness.gpu.driver import HERE
 from weft._native import UnpackBlock
 from weft.dataplane import gpu
 from weft.model.errors import BadArgument, NotSupported
 
-HERE = Path(__file__).parent
 SECONDS_MAX = 60
 ALIGNMENTS = 16 * 16 * 81
 COMPILER = importlib.util.find_spec("cuda") is not None and importlib.util.find_spec("cuda.core") is not None
@@ -25,7 +25,7 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
     built = tmp_path_factory.mktemp("device") / "unpack_host"
     flags = ["-O1", "-g", "-std=c11", "-Wall", "-Wextra", "-Werror", "-Wno-unknown-pragmas"]
     sanitizers = ["-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
-    command = ["cc", *flags, *sanitizers, f'-DUNPACK_TEXT="{gpu.TEXT}"', str(HERE / "device/unpack_host.c")]
+    command = ["cc", *flags, *sanitizers, f'-DUNPACK_TEXT="{gpu.TEXT}"', str(HERE / "unpack_host.c")]
     done = subprocess.run(
         [*command, "-o", str(built)], capture_output=True, text=True, timeout=SECONDS_MAX, check=False
     )

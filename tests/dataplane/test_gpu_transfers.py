@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.dataplane.gpus import DlpackArray, Driver, GpuArray
+from harness.gpu.driver import DlpackArray, Driver, GpuArray
 from tests.dataplane.test_gpu_text import random_block
 from weft.client import uccl
 from weft.dataplane.endpoint import Endpoint, Peer
@@ -359,7 +359,7 @@ def test_only_used_gpus_get_a_context(cuda_double: Path) -> None:
     """A context takes some hundred MiB of a GPU, which another process may have for itself."""
     program = (
         "import ctypes, os\n"
-        "from tests.dataplane.gpus import Driver, GpuArray\n"
+        "from harness.gpu.driver import Driver, GpuArray\n"
         "from weft.dataplane.endpoint import Endpoint\n"
         "memory = GpuArray(Driver(), b'x' * 4096, device=1)\n"
         "with Endpoint.listen(secret=b's' * 32, name='one') as endpoint, endpoint.register(memory):\n"

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 import weft
-from tests.dataplane.gpus import Driver, GpuArray
+from harness.gpu.driver import Driver, GpuArray
 from weft import dataplane
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import weft
-from tests.dataplane.gpus import Driver, GpuArray
+from harness.gpu.driver import Driver, GpuArray
 from weft import _native
 from weft.client.security import configure_tls
 from weft.coordinator.tls_context import server_context

@@ -16,7 +16,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from benches.emulated_machine import ENDED, start_guest, without_escapes
+from harness.guests.emulated_machine import ENDED, start_guest, without_escapes
 
 MODULES = ("virtio_net", "macvlan", "rdma_rxe", "ib_uverbs", "crc32_generic")
 DEADLINE_S = 1_200

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from harness.waiting import wait_until
 from tests.process.deployment.test_environment_pages import block
-from tests.waiting import wait_until
 
 DEADLINE_S = 600
 PROGRAMS = Path(sys.executable).parent

@@ -23,7 +23,7 @@ def long_functions(text: str) -> list[str]:
 def test_functions_are_short() -> None:
     found = {
         f"{path.relative_to(ROOT)}: {name}"
-        for folder in ("python", "tests")
+        for folder in ("python", "harness", "tests")
         for path in (ROOT / folder).rglob("*.py")
         if (text := path.read_text()).count("\n") > LINES_MAX
         for name in long_functions(text)

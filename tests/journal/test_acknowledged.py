@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.core_harness import append_all, core_with_nodes
-from tests.journal_servers import PostgresServer, free_port, wait_for_port
+from harness.core import append_all, core_with_nodes
+from harness.journal_servers import PostgresServer, free_port, wait_for_port
 from weft.journal import MemoryJournal
 from weft.journal.acknowledged import AcknowledgedTail
 from weft.journal.postgres import PostgresJournal

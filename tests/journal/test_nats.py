@@ -14,8 +14,8 @@ import pytest
 from nats.js.api import DiscardPolicy, PersistMode, RetentionPolicy, StorageType, StreamConfig
 from nats.js.errors import NotFoundError, ServiceUnavailableError
 
-from tests.core_harness import CoreHarness, register_node
-from tests.journal_servers import NatsCluster, NatsServer
+from harness.core import CoreHarness, register_node
+from harness.journal_servers import NatsCluster, NatsServer
 from weft.journal import nats_client as natsclient
 from weft.journal.nats import NatsJournal
 from weft.journal.nats_streams import StreamNames, wanted_streams

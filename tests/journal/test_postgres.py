@@ -12,8 +12,8 @@ import asyncpg
 import msgspec
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
-from tests.journal_servers import PostgresServer, free_port
+from harness.core import CoreHarness, register_node
+from harness.journal_servers import PostgresServer, free_port
 from weft.journal.postgres import PostgresJournal
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position

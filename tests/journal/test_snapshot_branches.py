@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
+from harness.core import CoreHarness, register_node
 from tests.availability.test_log_assembly import KEY, blobs_of, rebuild
-from tests.core_harness import CoreHarness, register_node
 from weft.core.replay import TERMS_REMEMBERED_MAX
 from weft.core.snapshot import describe, parse_snapshot, restore, snapshot_bytes
 from weft.core.state import state_digest

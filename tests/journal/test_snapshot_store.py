@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
-from tests.fakes import SECRET
+from harness.core import CoreHarness, register_node
+from harness.fakes import SECRET
 from weft.core.snapshot import describe, restore, snapshot_bytes
 from weft.core.state import state_digest
 from weft.journal.envelope import unwrap

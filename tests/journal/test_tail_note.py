@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.core_harness import CoreHarness, append_all, register_node
-from tests.fakes import SECRET
+from harness.core import CoreHarness, append_all, register_node
+from harness.fakes import SECRET
 from weft.availability.notes import Notes
 from weft.coordinator.recovery.rebuild import Restored
 from weft.coordinator.recovery.salvage import salvage_journal

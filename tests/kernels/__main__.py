@@ -7,8 +7,7 @@ with `WEFT_` are passed on.
 import argparse
 import sys
 
-from benches.debian_kernels import SUITES
-
+from harness.guests.debian_kernels import SUITES
 from tests.kernels.guest import USER, Guest, compile_bytecode
 
 

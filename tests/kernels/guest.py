@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benches.emulated_machine import COUNTING_CLOCK, follow_guest, start_guest
+from harness.guests.emulated_machine import COUNTING_CLOCK, follow_guest, start_guest
 
 USER = 65534
 _DISK_BYTES = 4 << 30  # The file is sparse.
@@ -86,7 +86,7 @@ def compile_bytecode() -> None:
 
     A guest cannot write to the checkout, so each of its processes would compile every module again.
     """
-    for folder in ("python", "tests", "benches", sysconfig.get_path("purelib")):
+    for folder in ("python", "harness", "tests", sysconfig.get_path("purelib")):
         compileall.compile_dir(folder, quiet=2)
 
 

@@ -14,8 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import product
 
-from benches.debian_kernels import SUITES, unpacked_kernel
-
+from harness.guests.debian_kernels import SUITES, unpacked_kernel
 from tests.kernels import rust_tests, short_sweep
 from tests.kernels.guest import Guest, compile_bytecode
 

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from harness.core import CoreHarness, register_node
 from weft.model.batch import FORMAT, Batch, Entry, seal, unseal
 from weft.model.digest_encoding import NO_DIGEST, canonical_bytes
 from weft.model.errors import JournalDamaged, LaterVersion

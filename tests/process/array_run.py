@@ -19,9 +19,9 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
+from harness.machines import Machine, machines
+from harness.waiting import wait_until
 from tests.process.conftest import PROGRAMS
-from tests.process.machines import Machine, machines
-from tests.waiting import wait_until
 
 WRITERS, BLOCK_ROWS, BLOCKS = 8, 1_000, 1_200
 """37 MiB of int32. Every page has bytes of all writers, and blocks do not end with pages."""

@@ -21,7 +21,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 import weft
-from tests.process.servers import Server
+from harness.servers import Server
 from tests.rust_libraries import built_library
 from weft.cli.__main__ import weft as command_line
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node

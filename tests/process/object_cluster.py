@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import weft
-from tests.waiting import wait_until
+from harness.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.core.silent_nodes import NODE_LOST_MS

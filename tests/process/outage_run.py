@@ -21,10 +21,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.journal_servers import PostgresServer, find_nats_server
+from harness.journal_servers import PostgresServer, find_nats_server
+from harness.machines import machines, set_connected
+from harness.waiting import wait_until
 from tests.process.conftest import PROGRAMS
-from tests.process.machines import machines, set_connected
-from tests.waiting import wait_until
 from weft.model.grant import http_token
 
 LENT_MIB, LOCAL_MIB, JOB_MIB = 128, 32, 56

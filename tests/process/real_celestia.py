@@ -18,8 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import weft
+from harness.waiting import wait_until
 from tests.availability.celestia_questions import RECORDED, ask_all
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Crew
 

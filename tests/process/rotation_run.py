@@ -12,8 +12,8 @@ import time
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.outage_run import DEADLINE_S, Scenario, staged
-from tests.waiting import wait_until
 from weft import config
 from weft.model.grant import http_token
 from weft.model.keyring import Phase, serial_of

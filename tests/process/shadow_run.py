@@ -15,8 +15,8 @@ import time
 from typing import Final
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import MIB, PROGRAMS
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
 

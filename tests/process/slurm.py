@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 import weft
-from tests.process.machines import DEADLINE_S, Machine, machines
+from harness.machines import DEADLINE_S, Machine, machines
+from harness.waiting import wait_until
 from tests.process.ordinary_user import own_device, reveal
-from tests.waiting import wait_until
 
 NODES = ("ada", "bob", "cyd")
 HOME = "/mnt/home"

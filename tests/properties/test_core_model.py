@@ -11,7 +11,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from tests.core_harness import CoreHarness, register_node, replay
+from harness.core import CoreHarness, register_node, replay
 from weft.core.state import state_digest
 from weft.model.commands import (
     AdmitBeat,

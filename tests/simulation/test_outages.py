@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import pytest
 
+from harness.core import register_node
 from tests.availability.lab import ALL, INTERVAL_MS, KEY, POLICY, Lab, live
-from tests.core_harness import register_node
 from weft.availability.layer import LayerHealth
 from weft.core.replay import follow
 from weft.core.state import State, state_digest

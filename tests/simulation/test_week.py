@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from harness.core import register_node
+from harness.fakes import SECRET
 from tests.availability.lab import Chance
-from tests.core_harness import register_node
-from tests.fakes import SECRET
 from weft.config import read_coordinator_settings
 from weft.coordinator.app import Coordinator, Limits
 from weft.coordinator.recovery.at_start import recover_log

@@ -5,8 +5,8 @@ import time
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB
-from tests.waiting import wait_until
 from weft import config
 from weft.cli.demo.cluster import OWN_SETTINGS, start_node
 from weft.cli.demo.crew import Crew

@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S
-from tests.waiting import wait_until
 from weft.availability.layers_from_settings import _celestia
 from weft.cli.demo.cluster import wait_for_committee
 from weft.config import read_layer_settings

@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from tests.process.machines import machines
-from tests.waiting import wait_until
+from harness.machines import machines
+from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.machines import Machine, machines
 from tests.documented_programs import PROGRAM
 from tests.process.conftest import PROGRAMS, RECIPES
-from tests.process.machines import Machine, machines
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

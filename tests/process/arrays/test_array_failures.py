@@ -14,13 +14,13 @@ import pytest
 from msgspec import structs
 
 import weft
+from harness.waiting import wait_until
 from tests.prerequisites import needs_namespaces
 from tests.process import array_run
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, stop, stopped
 from tests.process.ordinary_user import as_ordinary_user
 from tests.process.programs.one_replica import read_avoiding
 from tests.process.recording_proxy import RecordingProxy
-from tests.waiting import wait_until
 from weft import errors
 from weft.cli.demo.cluster import start_node
 from weft.client.regions.array_link import ArrayLink

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.machines import Machine, machines
 from tests.process.conftest import PROGRAMS
-from tests.process.machines import Machine, machines
 from tests.process.ordinary_user import USER, reveal
 
 pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(900)]

@@ -23,8 +23,8 @@ import safetensors
 import safetensors.numpy
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import Pool
-from tests.waiting import wait_until
 from weft import errors
 
 pytestmark = pytest.mark.process

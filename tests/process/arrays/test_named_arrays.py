@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import MIB, Pool
-from tests.waiting import wait_until
 from weft import errors
 
 pytestmark = pytest.mark.process

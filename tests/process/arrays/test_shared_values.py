@@ -17,8 +17,8 @@ import pyarrow as pa
 import pyarrow.compute
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool
-from tests.waiting import wait_until
 from weft import errors
 
 pytestmark = pytest.mark.process

@@ -7,10 +7,10 @@ import select
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.caches.test_caches import KEYS, PATIENT_MS, fill, resident_mib
 from tests.process.caches.test_caches import cache as cache
 from tests.process.conftest import DEADLINE_S, MIB, Pool, stopped
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Child, Crew
 from weft.kv import Blocks

@@ -15,9 +15,9 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process import cache_run
 from tests.process.conftest import MIB, RECIPES, Pool, content_of, stopped
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR
 from weft.errors import BadArgument, CacheNotFound, InvalidField
 from weft.kv import Blocks

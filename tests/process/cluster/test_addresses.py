@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.machines import Shell, machines, set_addresses, shell
+from harness.waiting import wait_until
 from tests.process.conftest import MIB, content_of
-from tests.process.machines import Shell, machines, set_addresses, shell
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

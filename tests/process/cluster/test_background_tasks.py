@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, content_of
-from tests.waiting import wait_until
 from weft.agent.abandoned_regions import _LOOK_S
 from weft.cli.demo.crew import Child, Crew
 from weft.client.regions.holder_lock import HolderLock, forget

@@ -13,7 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.waiting import seconds_until, wait_until
+from harness.waiting import seconds_until, wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.engine_files import Handoff, write_handoff

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.machines import Shell, machines, shell
+from harness.machines import Shell, machines, shell
 
 JOIN = re.compile(r"weft up --join ([^@\s]+)@")
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

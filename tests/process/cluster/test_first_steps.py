@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.machines import DEADLINE_S, Machine, machines
-from tests.waiting import wait_until
+from harness.machines import DEADLINE_S, Machine, machines
+from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 import weft
-from tests.waiting import wait_until
+from harness.waiting import wait_until
 from weft.api.endpoints import EndpointList
 from weft.api.nodes import NodeBody
 from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator

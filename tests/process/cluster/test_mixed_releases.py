@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.machines import machines
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS
-from tests.process.machines import machines
 from tests.process.releases import python_of
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
 from weft.client.regions.region_layout import lenders_of

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.machines import Machine, Shell, machines, set_addresses, shell
-from tests.waiting import wait_until
+from harness.machines import Machine, Shell, machines, set_addresses, shell
+from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import pytest
 
+from harness.waiting import seconds_until, wait_until
 from tests.process.cluster.test_cloud_nodes import BEAT_S, TIMEOUT_MS, Cloud, cloud
-from tests.waiting import seconds_until, wait_until
 from weft.runtime.waiting import wait_for_first
 
 __all__ = ["cloud"]

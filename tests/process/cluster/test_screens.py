@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool
 from tests.terminal import Terminal
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR
 from weft.cli.run.unservable_programs import find_obstacle
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.machines import machines, shell
 from tests.process.conftest import MIB, content_of
-from tests.process.machines import machines, shell
 
 JOIN = re.compile(r"weft up --join (\S+)")
 # A dozen processes start one after the other, which takes long on a busy machine.

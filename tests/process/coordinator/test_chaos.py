@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
+from harness.servers import environment
 from tests.process.chaos_crew import find_nats_server
-from tests.process.servers import environment
 
 pytestmark = pytest.mark.process
 

@@ -8,9 +8,9 @@ from typing import Any
 import httpx
 import pytest
 
+from harness.servers import Coordinator, attempt
 from tests.api_client import node_body
 from tests.process.disks import MIB, break_off, breaking_disk, fill, mount, small_disk
-from tests.process.servers import Coordinator, attempt
 
 pytestmark = pytest.mark.process
 

@@ -17,9 +17,9 @@ from typing import Any
 import httpx
 import pytest
 
+from harness.servers import Coordinator, attempt, environment
+from harness.waiting import wait_until
 from tests.api_client import node_body
-from tests.process.servers import Coordinator, attempt, environment
-from tests.waiting import wait_until
 from weft.cli.demo.crew import Crew
 
 pytestmark = pytest.mark.process

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.machines import machines
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, run_command
 from tests.process.coordinator.test_terms import Candidate, start  # noqa: F401 - a fixture
-from tests.process.machines import machines
 from tests.process.outage_run import PostgresOnMachine, run
 from tests.process.transfers.test_c_and_python import built_libweft
-from tests.waiting import wait_until
 from weft import config
 from weft.cli.demo.cluster import OWN_SETTINGS, start_node
 from weft.cli.demo.crew import Crew

@@ -6,9 +6,9 @@ from pathlib import Path
 import httpx
 import pytest
 
+from harness.servers import Coordinator
 from tests.api_client import node_body
 from tests.process.failpoints import STEPS
-from tests.process.servers import Coordinator
 
 pytestmark = pytest.mark.process
 

@@ -13,10 +13,10 @@ from pathlib import Path
 import httpx
 import pytest
 
+from harness.journal_servers import NatsServer, PostgresServer
+from harness.servers import Coordinator, attempt
+from harness.waiting import seconds_until, wait_until
 from tests.api_client import node_body
-from tests.journal_servers import NatsServer, PostgresServer
-from tests.process.servers import Coordinator, attempt
-from tests.waiting import seconds_until, wait_until
 from weft.client import Client
 
 pytestmark = pytest.mark.process

@@ -17,8 +17,8 @@ import fsspec
 import pytest
 from fsspec.tests import abstract
 
+from harness.waiting import wait_until
 from tests.process.conftest import MIB, Pool, content_of
-from tests.waiting import wait_until
 from weft.client.datasets import filesystem, local_source, mount_table
 from weft.client.datasets.file_version import BLOCK_BYTES
 from weft.client.datasets.filesystem import WeftCacheFileSystem

@@ -16,9 +16,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import MIB, Pool, content_of
 from tests.process.datasets.test_dataset_cache import cached
-from tests.waiting import wait_until
 from weft.cli.mount import find_mount_obstacle
 
 pytestmark = [

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import pytest
 from benches.crews import Host, cluster_settings, reply
-from benches.datasets.servers import BUCKET, ask, limit, s3_settings, serve_s3, serve_sftp, sshfs, start_worker
-from benches.links import network
 
+from harness import network
+from harness.datasets.servers import BUCKET, ask, limit, s3_settings, serve_s3, serve_sftp, sshfs, start_worker
 from weft.cli.demo.cluster import COORDINATOR, start_coordinator, start_node
 from weft.cli.demo.crew import Child
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 
-from tests.waiting import wait_until
+from harness.waiting import wait_until
 
 FAILURES = (403, 429, 503, 444)
 """With 444, nginx closes the connection without a response."""

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.machines import Machine, machines
+from harness.waiting import wait_until
 from tests.process.deployment.test_environment_pages import ROOT, block, run_manifests
 from tests.process.deployment.test_host_setup import JOIN, MAP, podman_shell, require
-from tests.process.machines import Machine, machines
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 import weft
+from harness.machines import DEADLINE_S, Machine, machines
 from tests.process.conftest import Pool
-from tests.process.machines import DEADLINE_S, Machine, machines
 from weft.cli.demo.cluster import OWN_SETTINGS
 
 pytestmark = pytest.mark.process

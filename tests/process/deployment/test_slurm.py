@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.slurm import NODES, Slurm, slurm
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(400)]
 

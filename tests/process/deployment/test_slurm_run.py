@@ -31,7 +31,7 @@ os.write(1, f"{mib} {digest.hexdigest()}\\n".encode())
 """
 LENT = """
 import sys, weft
-from tests.waiting import wait_until
+from harness.waiting import wait_until
 def lending():
     return sorted(one.node_id for one in weft.connect().describe().members if one.lend_bytes > 1 << 20)
 wait_until(lambda: lending() == sys.argv[1:], describe_failure=lambda: str(lending()))

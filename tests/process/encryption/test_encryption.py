@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.machines import DEADLINE_S, Machine, machines
+from harness.machines import DEADLINE_S, Machine, machines
+from harness.waiting import wait_until
 from tests.process.manual.test_readme import PROGRAMS
 from tests.process.releases import python_of
 from tests.process.transfers.test_c_and_python import PAGER, built_libweft
-from tests.waiting import wait_until
 from weft.model.grant import http_token
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

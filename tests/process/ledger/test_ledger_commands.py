@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
+from harness.fakes import FakeClock
+from harness.servers import Coordinator, attempt, emergency_server, environment, run_module
 from tests.api_client import node_body
 from tests.availability.lab import list_as_earlier_version
-from tests.fakes import FakeClock
 from tests.process.conftest import run_command
-from tests.process.servers import Coordinator, attempt, emergency_server, environment, run_module
 from weft.availability.layers import EmergencyLayer, HttpxHttp
 from weft.journal import SqliteJournal
 from weft.journal.envelope import Kind, wrap

@@ -10,9 +10,9 @@ from pathlib import Path
 import httpx
 import pytest
 
+from harness.servers import Coordinator, emergency_server
+from harness.waiting import wait_until
 from tests.process.failpoints import SHIPPING_STEPS
-from tests.process.servers import Coordinator, emergency_server
-from tests.waiting import wait_until
 
 pytestmark = pytest.mark.process
 

@@ -10,9 +10,9 @@ from functools import partial
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
 from tests.process.lenders.test_replicas import holders
-from tests.waiting import wait_until
 from weft.client.regions.attachment import Attachment
 
 pytestmark = [pytest.mark.process, pytest.mark.long]

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.caches.test_caches import PATIENT_MS
 from tests.process.conftest import MIB, PROGRAMS, Pool, content_of
 from tests.process.lenders.test_owner_first import holders
-from tests.waiting import wait_until
 from weft.client.regions.region import Mode
 from weft.errors import WeftError
 

@@ -14,8 +14,8 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import DemoNode
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.client import MemberBody

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, SharedPool, content_of
-from tests.waiting import wait_until
 
 pytestmark = pytest.mark.process
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import numpy
 import pytest
 
+from harness.machines import machines
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS, content_of
-from tests.process.machines import machines
-from tests.waiting import wait_until
 from weft.model.errors import PageUnavailable
 
 pytestmark = pytest.mark.process

@@ -6,10 +6,10 @@ import sys
 from collections.abc import Iterator
 
 import pytest
-from benches.far.unavailable import Unavailable
-from benches.links import network
 from benches.links.lender import lenders
 
+from harness import network
+from harness.unavailable import Unavailable
 from tests.process.conftest import DEADLINE_S, PROGRAMS
 
 pytestmark = pytest.mark.process

@@ -13,9 +13,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import MIB, content_of, run_recipe
 from tests.process.object_cluster import DEADLINE_S, ObjectCluster, object_cluster
-from tests.waiting import wait_until
 from weft.cli.demo.crew import Child
 from weft.cli.failure import CommandFailed
 from weft.cli.mount import find_mount_obstacle

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.disks import MIB, mount, small_disk
 from tests.process.object_cluster import ObjectCluster, object_cluster
-from tests.waiting import wait_until
 from weft.agent.objects.store import STORE_SPARE_BYTES
 from weft.model.errors import ObjectNotStored
 

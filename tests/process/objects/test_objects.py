@@ -20,8 +20,8 @@ import numpy
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.object_cluster import DEADLINE_S, OFFLINE_MS, ObjectCluster, object_cluster, sha256_of
-from tests.waiting import wait_until
 from weft.model.errors import BadArgument, ObjectNotFound, ObjectNotStored, ObjectUnavailable, StoreFull
 from weft.model.object import CHUNK_BYTES
 

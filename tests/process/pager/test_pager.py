@@ -12,9 +12,9 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, Pool, SharedPool
 from tests.rust_libraries import built_library
-from tests.waiting import wait_until
 from weft.cli.demo.crew import Child
 from weft.model.errors import BadArgument
 

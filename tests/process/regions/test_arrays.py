@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import MIB, Pool
-from tests.waiting import wait_until
 from weft.model.errors import BadArgument, ReadOnly, StillExported
 
 pytestmark = pytest.mark.process

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from harness.servers import environment
 from tests.process.conftest import DEADLINE_S, Pool
-from tests.process.servers import environment
 from weft.model.errors import AttachmentConflict, ExtentLost, OutOfRange, StillExported
 
 pytestmark = pytest.mark.process

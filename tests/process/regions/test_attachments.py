@@ -13,8 +13,8 @@ import numpy
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
-from tests.waiting import wait_until
 from weft.model.errors import (
     AttachmentConflict,
     BadArgument,

@@ -10,10 +10,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from harness.waiting import wait_until
 from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, lines_of_program
 from tests.process.ordinary_user import HOME, as_ordinary_user
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.run.control_group import new_group
 from weft.cli.run.unservable_programs import find_obstacle

@@ -11,8 +11,8 @@ from pathlib import Path
 import numpy
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, stopped
-from tests.waiting import wait_until
 from weft.model.errors import BadArgument, StillExported
 
 pytestmark = pytest.mark.process

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
-from tests.waiting import wait_until
 from weft import errors
 from weft.client.regions.inherited_leases import is_left_to_descendants
 from weft.client.regions.temporary_regions import end_abandoned_regions

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
-from tests.waiting import wait_until
 from weft.client.regions.region_layout import lenders_of, replicas_of
 from weft.client.regions.unmapped_attachment import UnmappedAttachment, attach_unmapped
 from weft.dataplane import RegionMemory

@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
+from harness.waiting import DEADLINE_S
 from tests.process.run.test_local_limit import pytestmark as of_library
 from tests.process.run.test_signals import WRAPPERS
-from tests.waiting import DEADLINE_S
 
 pytestmark = of_library
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.waiting import DEADLINE_S, wait_until
 from tests.process.run.test_local_limit import pytestmark as of_library
-from tests.waiting import DEADLINE_S, wait_until
 
 pytestmark = of_library
 

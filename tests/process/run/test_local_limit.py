@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
-from tests.waiting import wait_until
 from weft.cli.run.process_tree import descendants
 from weft.cli.run.unservable_programs import find_obstacle
 

@@ -5,13 +5,13 @@ import sys
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.prerequisites import needs_namespaces
 from tests.process.conftest import PROGRAMS
 from tests.process.run.test_failing_jobs import finish, start
 from tests.process.run.test_failing_jobs import pytestmark as pytestmark
 from tests.process.run.test_gate import natively
 from tests.process.run.test_preload import WHOLE_S
-from tests.waiting import wait_until
 
 in_each_mode = pytest.mark.parametrize(
     "hidden",

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, SharedPool, lines_of_program
-from tests.waiting import wait_until
 from weft.cli.demo.crew import Child
 from weft.cli.run.leftovers import FOLDER
 from weft.cli.run.swap import find_swap_obstacle

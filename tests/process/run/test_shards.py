@@ -15,7 +15,7 @@ from tests.process.run.test_preload import pytestmark as pytestmark
 from tests.process.run.test_random_forks import compare
 from tests.process.run.test_random_forks import program as program
 
-FILL = Path(__file__).parents[3] / "benches/jobs/programs/parallel_fill.c"
+FILL = Path(__file__).parents[3] / "harness/parallel_fill.c"
 # The program waits for its input after the first pass, so its threads can be listed.
 LIST_THREADS = """
 mkfifo "$0.in" "$0.out"; "$0" 320 <"$0.in" >"$0.out" & exec 3>"$0.in" 4<"$0.out"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.waiting import DEADLINE_S, wait_until
+from harness.waiting import DEADLINE_S, wait_until
 from weft.cli.run.process_tree import descendants
 
 pytestmark = pytest.mark.process

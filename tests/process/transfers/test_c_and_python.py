@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 import weft
-from tests.dataplane.gpus import VARIABLE, Driver, GpuArray
+from harness.gpu.driver import VARIABLE, Driver, GpuArray
 from tests.rust_libraries import built_library
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Crew
@@ -73,7 +73,7 @@ assert weft.weft_pager_stop(pager) == 0, weft.weft_last_error()
 # The same with GPU memory on both sides.
 GPU_READER = (
     READER.replace(
-        "import ctypes, sys", "import ctypes, sys\nfrom tests.dataplane.gpus import VARIABLE, Driver, GpuArray"
+        "import ctypes, sys", "import ctypes, sys\nfrom harness.gpu.driver import VARIABLE, Driver, GpuArray"
     )
     .replace("own = ctypes.create_string_buffer(8)", "own = GpuArray(Driver(), 8)\nplace = c_void_p(own.address)")
     .replace("ctypes.addressof(own)", "own.address")

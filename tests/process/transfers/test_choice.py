@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import run_command
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
 

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.dataplane.gpus import Driver, GpuArray
+from harness.gpu.driver import Driver, GpuArray
 from weft.dataplane.endpoint import Advert, Endpoint
 
 SECRET = b"the secret of these tests"
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.process
 
 @contextmanager
 def owner(kind: str, size: int) -> Iterator["subprocess.Popen[str]"]:
-    command = [sys.executable, "-m", "tests.process.programs.gpu_owner", kind, str(size)]
+    command = [sys.executable, "-m", "harness.gpu.owner", kind, str(size)]
     root = Path(__file__).parents[3]
     with subprocess.Popen(command, cwd=root, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:

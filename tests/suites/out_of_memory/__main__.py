@@ -18,8 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 
-from benches.far.swap import file_area, swapped_to
-
+from harness.swap import file_area, swapped_to
 from tests.process.ordinary_user import HOME
 from tests.suites.out_of_memory.confined_run import Outcome, run_confined
 from tests.suites.out_of_memory.jobs import CACHE, Job, prepare, read_jobs

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
-from benches.far.memory_limit import control_group, limit_file
 
+from harness.cgroups import control_group, limit_file
 from tests.process.ordinary_user import USER, as_ordinary_user
 from tests.suites.out_of_memory.jobs import Job, bash
 from weft.cli.run.control_group import ControlGroup

@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 
 from weft.dataplane.gpu import TEXT
 
-HERE: Final = Path(__file__).parent / "device"
+HERE: Final = Path(__file__).parent
 VARIABLE: Final = "WEFT_CUDA_LIBRARY"
 _new_capsule = ctypes.pythonapi.PyCapsule_New
 _new_capsule.restype, _new_capsule.argtypes = ctypes.py_object, (ctypes.c_void_p, ctypes.c_char_p, ctypes.c_void_p)

@@ -1,4 +1,4 @@
-"""Runs a command in a guest whose kernel has zram, zswap and cgroup v2: `python -m benches.far.guest -- COMMAND`.
+"""Runs a command in a guest whose kernel has zram, zswap and cgroup v2: `python -m harness.guests -- COMMAND`.
 
 Without /dev/kvm the guest has one emulated CPU, whose clock counts instructions. Other load does not disturb that
 clock, but caches and switches to the kernel cost nothing on it.
@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from benches.emulated_machine import COUNTING_CLOCK, follow_guest, start_guest, uses_kvm
+from harness.guests.emulated_machine import COUNTING_CLOCK, follow_guest, start_guest, uses_kvm
 
 MEMORY_MIB = 2048
 GUEST_S_MAX = 3600
@@ -20,7 +20,7 @@ _MODULES = ("zram", "loop", "fuse", "lzo")
 
 def main() -> int:
     """Boot the guest, print what the command prints, and return its status."""
-    parser = argparse.ArgumentParser(prog="python -m benches.far.guest")
+    parser = argparse.ArgumentParser(prog="python -m harness.guests")
     parser.add_argument("command", nargs="+")
     settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("WEFT_BENCH_")]
     steps = [

@@ -5,8 +5,8 @@ import json
 import sys
 
 import numpy as np
-from tests.dataplane.gpus import Driver, GpuArray
 
+from harness.gpu.driver import Driver, GpuArray
 from weft.dataplane.endpoint import Endpoint
 
 SECRET = b"the secret of these tests"

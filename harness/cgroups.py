@@ -6,9 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from benches.far.swap import uninterrupted
-from benches.far.unavailable import Unavailable
 from benches.rounds import meanwhile
+
+from harness.swap import uninterrupted
+from harness.unavailable import Unavailable
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.model.errors import NotSupported
 

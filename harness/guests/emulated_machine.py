@@ -16,7 +16,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from benches.debian_kernels import unpacked_kernel
+from harness.guests.debian_kernels import unpacked_kernel
 
 ENDED = "guest: the command ended with "
 """The guest prints this and the status at the end."""

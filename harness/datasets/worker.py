@@ -12,7 +12,7 @@ from typing import Any
 import fsspec
 
 import weft
-from benches.datasets.servers import BUCKET
+from harness.datasets.servers import BUCKET
 
 _READ_BYTES = 1 << 20
 _START_S = 120

@@ -1,4 +1,4 @@
-"""A long cable between two network namespaces: `python -m benches.links.cable NAMESPACE NAMESPACE DELAY_MS`.
+"""A long cable between two network namespaces: `python -m harness.cable NAMESPACE NAMESPACE DELAY_MS`.
 
 Each namespace gets a device `eth0`. What is sent into one leaves the other after the delay. The kernel's netem does
 the same, but many kernels are built without it. Prints a line when both devices are there, and ends with its standard

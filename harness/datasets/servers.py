@@ -7,7 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benches.crews import DEADLINE_S, Host, reply
-from benches.links import network
+
+from harness import network
 from weft.cli.demo.crew import Child
 
 S3_PORT, _SFTP_PORT = 8333, 2222
@@ -68,7 +69,7 @@ def limit(host: Host, megabits: int) -> None:
 
 def start_worker(host: Host, environment: dict[str, str] | None = None) -> Child:
     """A process for `ask`."""
-    worker = host.start("worker", "-m", "benches.datasets.worker", environment=environment or {})
+    worker = host.start("worker", "-m", "harness.datasets.worker", environment=environment or {})
     reply(worker)
     return worker
 

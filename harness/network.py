@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from benches.far.unavailable import Unavailable
+from harness.unavailable import Unavailable
 
 _NAMESPACE = f"weft-link-{os.getpid()}"
 LENDER, BORROWER = f"{_NAMESPACE}-lender", f"{_NAMESPACE}-borrower"
@@ -57,7 +57,7 @@ def switch(count: int, megabits: int) -> Iterator[dict[str, str]]:
 
 @contextmanager
 def _cable(delay_ms: float) -> Iterator[None]:
-    command = [sys.executable, "-m", "benches.links.cable", LENDER, BORROWER, str(delay_ms)]
+    command = [sys.executable, "-m", "harness.cable", LENDER, BORROWER, str(delay_ms)]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
         assert process.stdout is not None

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 import httpx
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[1]
 COORDINATOR = ("-m", "weft.coordinator")
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benches.far.unavailable import Unavailable
+from harness.unavailable import Unavailable
 
 _ZRAM = Path("/sys/class/zram-control")
 _ZSWAP = Path("/sys/module/zswap/parameters")

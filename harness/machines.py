@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
 from tests.process.conftest import state_of
+
 from weft.cli.demo.cluster import OWN_SETTINGS
 
 DEADLINE_S = 60.0
@@ -117,7 +117,7 @@ class Shell:
 
 @contextmanager
 def shell(machine: Machine) -> Iterator[Shell]:
-    program = Path(__file__).parent / "programs" / "typed.py"
+    program = Path(__file__).parents[1] / "tests/process/programs/typed.py"
     with machine.start(sys.executable, "-P", str(program)) as process:
         made = Shell(machine, process)
         try:

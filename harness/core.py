@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from tests.fakes import CountingRandom
+from harness.fakes import CountingRandom
 from weft.core.decision_context import DecisionContext
 from weft.core.dispatch import apply, decide
 from weft.core.replay import close_batch, follow

@@ -1,0 +1,1 @@
+"""What tests, chaos runs and benchmarks share: processes, machines, cgroups and swap, guests, and fakes."""

@@ -1,0 +1,1 @@
+"""Sources of datasets, and a process that reads them."""

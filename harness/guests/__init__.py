@@ -1,0 +1,1 @@
+"""Virtual machines that run this checkout on other kernels."""
