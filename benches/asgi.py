@@ -1,6 +1,6 @@
 """The servers with which a coordinator is compared: a bare ASGI application, and two of its routes on FastAPI.
 
-    python -m benches.asgi bare|fastapi        prints its port
+    python -m benches.asgi bare|fastapi        prints its URL
 
 Both run like the coordinator, on uvicorn with uvloop and httptools and the same settings. The bare application reads
 the body and returns constant bytes of the same length as the coordinator's answer, so no framework can be faster. This
@@ -109,7 +109,7 @@ def main() -> None:
         date_header=False,
         backlog=2_048,
     )
-    print(listener.getsockname()[1], flush=True)
+    print(f"listening on http://127.0.0.1:{listener.getsockname()[1]}", flush=True)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(uvicorn.Server(config).serve(sockets=[listener]))
 

@@ -13,9 +13,9 @@ import sys
 
 import uvloop
 
+from benches.coordinators import CLOUD, coordinator
 from benches.load import spell
 from benches.rounds import ROUNDS, Row, heading, measured, shown
-from benches.servers import CLOUD, coordinator
 
 NODES = 50
 BEAT_EVERY_S = 10.0

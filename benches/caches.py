@@ -17,8 +17,9 @@ from pathlib import Path
 from benches.peers import environment
 from benches.peers.__main__ import HERE, MIB, output_of
 from benches.peers.ask_cache import SECRET, lenders
-from benches.peers.timing import Operation, daemon, free_port
+from benches.peers.timing import Operation, daemon
 from benches.rounds import ROUNDS, Row, Sample, heading, in_turn, show
+from harness.ports import free_port
 
 READ, WRITE = Operation("read", 4 * MIB, 20, 8), Operation("write", 4 * MIB, 20, 8)
 FIND = Operation("find", 4_096, 100, 4_000)

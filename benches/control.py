@@ -13,8 +13,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benches.budgets import node_of
+from benches.coordinators import CLOUD, bench_folder, coordinator, post
 from benches.rounds import ROUNDS, Row, Sample, figure, heading, measured, shown, weft_program
-from benches.servers import CLOUD, Server, bench_folder, coordinator, cpu_s_of, serving
+from harness.servers import Server
 
 CONNECTIONS = 32
 SECONDS = 2.0
@@ -60,7 +61,7 @@ def _http() -> list[Row]:
     }
     disk = Row("of what the disk allows", "per s", "")
     syncs: list[Sample] = []
-    with serving(sys.executable, ASGI, "bare") as floor, with_nodes() as weft:
+    with Server(sys.executable, ASGI, "bare") as floor, with_nodes() as weft:
         for _ in range(ROUNDS):
             for kind, row in rates.items():
                 for server, samples, cpus_us in ((floor, row.floor, cpu[kind].floor), (weft, row.weft, cpu[kind].weft)):
@@ -106,7 +107,7 @@ def _fastapi_line(cpu: dict[str, Row]) -> str:
     if tried.returncode != 0:
         return f"FastAPI was not compared, because {python} has no fastapi with uvloop and httptools"
     told: list[str] = []
-    with serving(python, ASGI, "fastapi") as server:
+    with Server(python, ASGI, "fastapi") as server:
         for kind, row in cpu.items():
             loaded(server, kind)  # once to warm up
             ours, theirs = sorted(row.weft)[len(row.weft) // 2], loaded(server, kind)["cpu_us"]
@@ -119,14 +120,14 @@ def with_nodes() -> Iterator[Server]:
     """A coordinator that has a node for each connection."""
     with coordinator(**CLOUD) as server:
         for number in range(CONNECTIONS):
-            server.call("POST", "/v2/nodes/register", node_of(number))
-            server.call("POST", f"/nodes/n{number}/endpoint", ENDPOINT)
+            post(server, "/v2/nodes/register", node_of(number))
+            post(server, f"/nodes/n{number}/endpoint", ENDPOINT)
         yield server
 
 
 def loaded(server: Server, kind: str) -> Sample:
     """Measures a server under load, and the CPU time that it uses for each request."""
-    before = cpu_s_of(server.pid)
+    before = server.processor_s()
     sample = measured([sys.executable, "-m", "benches.load", str(server.port), str(CONNECTIONS), str(SECONDS), kind])
-    sample["cpu_us"] = (cpu_s_of(server.pid) - before) / sample["requests"] * 1e6
+    sample["cpu_us"] = (server.processor_s() - before) / sample["requests"] * 1e6
     return sample

@@ -7,12 +7,10 @@ syncs.
 
 import asyncio
 import contextlib
-import os
-import signal
 import sqlite3
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -21,9 +19,10 @@ import asyncpg
 import nats
 
 from benches.rounds import Row, Sample, heading, in_turn
-from benches.servers import coordinator
 from harness.core import CoreHarness, register_node
-from harness.journal_servers import NatsServer, PostgresServer, find_nats_server, find_postgres
+from harness.journal_servers import NatsServer, PostgresServer
+from harness.servers import Coordinator
+from harness.unavailable import if_available
 from weft.journal import Journal, SqliteJournal, open_shared_journal
 from weft.model.batch import SealedBatch
 from weft.model.ids import Position
@@ -99,10 +98,8 @@ async def postgres_client(url: str, name: str, log: list[SealedBatch]) -> Sample
 def restart(folder: Path) -> Sample:
     """The time from starting a coordinator until it listens, with the log in `folder`."""
     began_s = time.perf_counter()
-    with coordinator(WEFT_DATA_DIR=str(folder)) as server:
-        took_s = time.perf_counter() - began_s
-        os.kill(server.pid, signal.SIGKILL)
-    return {"restart_s": took_s}
+    with Coordinator(folder):
+        return {"restart_s": time.perf_counter() - began_s}
 
 
 def long_log(folder: Path) -> None:
@@ -128,20 +125,14 @@ def run() -> list[Row]:
             lambda: asyncio.run(sqlite_client(fresh() / "own.sqlite", log)),
             lambda: asyncio.run(ours(SqliteJournal(fresh()), log)),
         )
-        engines: list[tuple[str, NatsServer | PostgresServer, Callable[..., Coroutine[None, None, Sample]]]] = []
-        if find_nats_server() is not None:
-            engines.append(("nats", NatsServer(fresh()), nats_client))
-        if find_postgres() is not None:
-            engines.append(("postgres", PostgresServer(), postgres_client))
-        for kind, server, client in engines:
-            try:
+        engines = ("nats", partial(NatsServer, fresh()), nats_client), ("postgres", PostgresServer, postgres_client)
+        for kind, start, client in engines:
+            with if_available(kind), start() as server:
                 rows += in_turn(
                     {"events_per_s": Row(kind, "events/s", "≥ 0.80")},
                     lambda: asyncio.run(client(server.url, f"own{next(turn)}", log)),  # noqa: B023
-                    lambda: asyncio.run(ours_at(server.place(f"ours{next(turn)}"), log)),  # noqa: B023
+                    lambda: asyncio.run(ours_at(server.place(f"ours{next(turn)}"), log)),
                 )
-            finally:
-                server.kill()
         heading(f"a restart after a kill ({RESTART_EVENTS} events; the floor is 2 s)")
         folder_of_log = fresh()
         long_log(folder_of_log)

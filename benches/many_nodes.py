@@ -11,7 +11,6 @@ import os
 import random
 import re
 import secrets
-import signal
 import sys
 import tempfile
 import time
@@ -21,8 +20,9 @@ from pathlib import Path
 import msgspec
 import uvloop
 
+from benches.coordinators import bench_folder, post
 from benches.load import TOKEN, spell
-from benches.servers import Server, bench_folder, coordinator, cpu_s_of
+from harness.servers import Coordinator, Server
 from weft.api.heartbeat import BEAT_WAIT_MS, PEERS_REPORTED_MAX, BeatReply
 from weft.api.secret import KeyringReport
 from weft.client.open_files_limit import raise_open_files_limit
@@ -94,14 +94,14 @@ def peak_mib_of(pid: int) -> int:
 
 async def measure(phase: str, server: Server, is_over: Callable[[], bool]) -> None:
     client, took_ms = Connection(server.port), []
-    began_s, cpu_s = time.monotonic(), cpu_s_of(server.pid)
+    began_s, cpu_s = time.monotonic(), server.processor_s()
     while not took_ms or not is_over():
         sent_s = time.monotonic()
         await client.call("/object/register", {"hash": secrets.token_hex(32), "size": 1})
         took_ms.append(1_000 * (time.monotonic() - sent_s))
         await asyncio.sleep(0.1)
-    seconds, cpu_s = time.monotonic() - began_s, cpu_s_of(server.pid) - cpu_s
-    peak_mib = peak_mib_of(server.pid)
+    seconds, cpu_s = time.monotonic() - began_s, server.processor_s() - cpu_s
+    peak_mib = peak_mib_of(server.child.pid)
     online = json.loads(await client.call("/cluster?members=0"))["active_nodes"]
     client.close()
     took_ms.sort()
@@ -115,17 +115,16 @@ async def measure(phase: str, server: Server, is_over: Callable[[], bool]) -> No
 async def run(count: int, folder: str) -> None:
     served = set[int]()
     async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
-        with coordinator(WEFT_DATA_DIR=folder, WEFT_TOKENS=TOKEN) as server:
-            server.call("POST", "/cluster", b'{"name": "weft", "nodes": []}')
+        with Coordinator(Path(folder), WEFT_TOKENS=TOKEN) as server:
+            post(server, "/cluster", b'{"name": "weft", "nodes": []}')
             links = [Connection(server.port) for _ in range(count)]
             nodes = [group.create_task(simulate_node(link, number, served)) for number, link in enumerate(links)]
             await measure("joining", server, lambda: len(served) == count)
             await asyncio.sleep(STEADY_S / 2)  # Until every node has the last endpoint.
             ends_s = time.monotonic() + STEADY_S
             await measure("steady", server, lambda: time.monotonic() > ends_s)
-            os.kill(server.pid, signal.SIGKILL)
         served.clear()
-        with coordinator(WEFT_DATA_DIR=folder, WEFT_TOKENS=TOKEN, COORDINATOR_PORT=str(server.port)) as server:
+        with Coordinator(Path(folder), "--port", str(server.port), WEFT_TOKENS=TOKEN) as server:
             await measure("reconnecting", server, lambda: len(served) == count)
             for node, link in zip(nodes, links, strict=True):
                 node.cancel()

@@ -10,7 +10,8 @@ from typing import Any
 
 import httpx
 
-from benches.servers import Server, coordinator, cpu_s_of
+from benches.coordinators import coordinator
+from harness.servers import Server
 
 NODES, VIEWERS, SECONDS = 1_000, 10, 8
 
@@ -51,9 +52,9 @@ async def run(server: Server) -> None:
             await beat(http)
             viewing = [asyncio.create_task(view(http, sizes)) for _ in range(viewers)]
             await asyncio.sleep(1)
-            before = cpu_s_of(server.pid)
+            before = server.processor_s()
             await change(http, SECONDS)
-            spent.append(cpu_s_of(server.pid) - before)
+            spent.append(server.processor_s() - before)
             for task in viewing:
                 task.cancel()
             await asyncio.gather(*viewing, return_exceptions=True)

@@ -11,9 +11,10 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from statistics import median
 
 from benches.control import CONNECTIONS, loaded
+from benches.coordinators import coordinator, post
 from benches.load import TOKEN
 from benches.rounds import ROUNDS, Row, heading, meanwhile, shown
-from benches.servers import Server, coordinator
+from harness.servers import Server
 from weft.cli.demo.cluster import wait_for_committee
 from weft.cli.demo.ports import PortBlock
 from weft.client import Client
@@ -71,10 +72,10 @@ def coordinators(count: int) -> Iterator[Server]:
             settings = {
                 "WEFT_SECRET": "5ec2e7" * 8,
                 "WEFT_PEERS": ",".join(other for other in urls if other != url),
-                "COORDINATOR_PORT": str(ports.first + number),
             }
-            servers.append(stack.enter_context(coordinator(LLORCH_API_TOKEN=TOKEN, **settings)))
-        servers[0].call("POST", "/register", b'{"id":"n1","zone":"a","addr":"n1:1","capacity_gb":1}')
+            port = str(ports.first + number)
+            servers.append(stack.enter_context(coordinator("--port", port, LLORCH_API_TOKEN=TOKEN, **settings)))
+        post(servers[0], "/register", b'{"id":"n1","zone":"a","addr":"n1:1","capacity_gb":1}')
         with _client(servers[0].port) as client:
             if wait_for_committee(client) is None:
                 raise SystemExit("the coordinators formed no committee")

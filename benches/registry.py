@@ -5,8 +5,9 @@ import json
 import tempfile
 import time
 
+from benches.coordinators import bench_folder, coordinator, post
 from benches.rounds import Row, Sample, floor_path, heading, in_turn
-from benches.servers import bench_folder, coordinator, serving
+from harness.servers import Server
 
 REQUESTS = 400
 ENDPOINT = json.dumps({"transport_type": "tcp", "tcp_addr": "192.168.1.10", "tcp_port": 50051}).encode()
@@ -17,10 +18,10 @@ def run() -> list[Row]:
     heading(f"registry (p50 over one kept connection, {REQUESTS} requests, durable before the answer)")
     with (
         tempfile.TemporaryDirectory(dir=bench_folder()) as folder,
-        serving(floor_path("http"), f"{folder}/log") as floor,
+        Server(floor_path("http"), f"{folder}/log") as floor,
         coordinator() as weft,
     ):
-        weft.call("POST", "/cluster", json.dumps({"name": "bench", "nodes": [NODE]}).encode())
+        post(weft, "/cluster", json.dumps({"name": "bench", "nodes": [NODE]}).encode())
         rows = {"register": Row("register an endpoint", "µs", ""), "look_up": Row("look one up", "µs", "")}
         return in_turn(rows, lambda: times(floor.port), lambda: times(weft.port))
 

@@ -11,7 +11,6 @@ import signal
 import statistics
 import subprocess
 import sys
-import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -114,19 +113,6 @@ def beside(command: list[str], environment: dict[str, str] | None = None) -> Ite
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=os.environ | (environment or {})) as process:
         assert process.stdout is not None
         yield process.stdout.readline().strip()
-
-
-@contextmanager
-def meanwhile(work: Callable[[threading.Event], None]) -> Iterator[None]:
-    """Runs work in a thread. The event tells it that the block has ended."""
-    ended = threading.Event()
-    thread = threading.Thread(target=work, args=(ended,))
-    thread.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        thread.join()
 
 
 @contextmanager

@@ -6,9 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from benches.rounds import meanwhile
-
-from harness.swap import uninterrupted
+from harness.interrupts import uninterrupted
+from harness.meanwhile import meanwhile
 from harness.unavailable import Unavailable
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.model.errors import NotSupported
@@ -65,6 +64,11 @@ def charged_for(folder: Path, local_bytes: int, pool_bytes: Callable[[], int]) -
         yield
 
 
+def is_disk_limit_possible() -> bool:
+    """Whether cgroup v1 can throttle a disk here."""
+    return (_BLKIO / "blkio.throttle.read_bps_device").exists()
+
+
 @contextmanager
 def throttled_disk(folder: Path, path: Path, bytes_per_s: int, iops: int | None = None) -> Iterator[Path]:
     """Limits reads and writes on the disk of `path`. Yields the group to enter: `folder` itself in version 2."""
@@ -80,7 +84,7 @@ def throttled_disk(folder: Path, path: Path, bytes_per_s: int, iops: int | None 
         )
         yield folder
         return
-    if not (_BLKIO / "blkio.throttle.read_bps_device").exists():
+    if not is_disk_limit_possible():
         raise Unavailable("no cgroup here can throttle a disk")
     group = _BLKIO / folder.name
     group.mkdir()

@@ -1,120 +1,131 @@
-"""Two machines on a link, or many on a switch: network namespaces, with a token bucket at each end of a link."""
+"""Creates machines that reach only each other: two on a link, or many on a switch. Needs root."""
 
 import os
 import signal
-import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from harness.machines import Machine, administer
+from harness.processes import Service, environment
 from harness.unavailable import Unavailable
+from weft.cli.failure import CommandFailed
 
-_NAMESPACE = f"weft-link-{os.getpid()}"
-LENDER, BORROWER = f"{_NAMESPACE}-lender", f"{_NAMESPACE}-borrower"
-LENDER_ADDRESS, _BORROWER_ADDRESS = "10.79.0.1", "10.79.0.2"
-SWITCH, SWITCH_ADDRESS = f"{_NAMESPACE}-switch", "10.79.0.254"
-PORTS_MAX = 253
+LENDER, BORROWER = Machine("lender", 1), Machine("borrower", 2)
+"""The two ends of `link`."""
+SWITCH = Machine("switch", 254)
+PORTS_MAX = SWITCH.number - 1
 _BURST_S = 0.001
 """What the link lets pass at once: so little that a batch of pages notices the limit."""
+_STATIC_ARP_FROM = 16
+"""All namespaces share a limit of 1,024 learned ARP entries, which 32 machines would exceed."""
 
 
 @contextmanager
 def link(delay_ms: float = 0.0) -> Iterator[None]:
-    """Makes both machines. They reach only each other, with this delay in each direction."""
-    with ExitStack() as stack:
-        stack.enter_context(_namespaces(LENDER, BORROWER))
+    """Create `LENDER` and `BORROWER`, with this delay in each direction."""
+    with _namespaces(LENDER, BORROWER), ExitStack() as stack:
         if delay_ms:
-            stack.enter_context(_cable(delay_ms))
+            command = [sys.executable, "-m", "harness.cable", LENDER.namespace, BORROWER.namespace, str(delay_ms)]
+            try:
+                stack.enter_context(Service("the cable", command, environment(), "connected")).start()
+            except CommandFailed as error:
+                raise Unavailable(f"a link with delay: {error.message}") from error
         else:
-            _run("ip", "-n", LENDER, "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", BORROWER)
-        for namespace, address in ((LENDER, LENDER_ADDRESS), (BORROWER, _BORROWER_ADDRESS)):
-            _run("ip", "-n", namespace, "address", "add", f"{address}/24", "dev", "eth0")
-            for device in ("lo", "eth0"):
-                _run("ip", "-n", namespace, "link", "set", device, "up")
+            LENDER.ip(f"link add eth0 type veth peer name eth0 netns {BORROWER.namespace}")
+        _bring_up(LENDER, BORROWER)
         yield
-
-
-@contextmanager
-def switch(count: int, megabits: int) -> Iterator[dict[str, str]]:
-    """Makes machines that reach only each other and `SWITCH`. Yields their namespaces by address."""
-    machines = {f"10.79.0.{number}": f"{_NAMESPACE}-{number}" for number in range(1, count + 1)}
-    macs = {address: f"02:00:00:00:00:{number:02x}" for number, address in enumerate(machines)}
-    # The burst passes a whole GSO packet, which saves the CPU time of segmenting it.
-    bucket = ("root", "tbf", "rate", f"{megabits}mbit", "burst", "128kb", "limit", "2mb")
-    with _namespaces(SWITCH, *machines.values()):
-        _ip(SWITCH, "link add br0 up type bridge", f"address add {SWITCH_ADDRESS}/24 dev br0", "link set lo up")
-        for number, (address, namespace) in enumerate(machines.items()):
-            port, peer = f"port{number}", f"name eth0 address {macs[address]} netns {namespace}"
-            _ip(SWITCH, f"link add {port} type veth peer {peer}", f"link set {port} master br0 up")
-            _ip(namespace, f"address add {address}/24 dev eth0", "link set eth0 up", "link set lo up")
-            # All namespaces share a limit of 1,024 learned ARP entries, which 32 machines would exceed.
-            _ip(namespace, *(f"neighbour add {to} lladdr {mac} dev eth0 nud permanent" for to, mac in macs.items()))
-            for end, device in ((SWITCH, port), (namespace, "eth0")):
-                _run("tc", "-n", end, "qdisc", "add", "dev", device, *bucket)
-        yield machines
-
-
-@contextmanager
-def _cable(delay_ms: float) -> Iterator[None]:
-    command = [sys.executable, "-m", "harness.cable", LENDER, BORROWER, str(delay_ms)]
-    pipe = subprocess.PIPE
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
-        assert process.stdout is not None
-        assert process.stderr is not None
-        if not process.stdout.readline():
-            raise Unavailable(f"a link with delay: {process.stderr.read().strip().rpartition(chr(10))[2]}")
-        yield
-
-
-@contextmanager
-def _namespaces(*namespaces: str) -> Iterator[None]:
-    """Deletes them at the end, and kills the processes that remain in them."""
-    try:
-        for namespace in namespaces:
-            _run("ip", "netns", "add", namespace)
-        yield
-    finally:
-        for namespace in namespaces:
-            with suppress(Unavailable):
-                for pid in _run("ip", "netns", "pids", namespace).split():
-                    with suppress(ProcessLookupError):
-                        os.kill(int(pid), signal.SIGKILL)
-                _run("ip", "netns", "delete", namespace)
 
 
 def limit(megabits: int) -> None:
-    """Limits the link to this speed in each direction."""
-    burst = max(32_768, int(megabits * 1e6 / 8 * _BURST_S))
-    for namespace in (LENDER, BORROWER):
-        limits = ("rate", f"{megabits}mbit", "burst", str(burst), "limit", "8mb")
-        _run("tc", "-n", namespace, "qdisc", "replace", "dev", "eth0", "root", "tbf", *limits)
+    """Limit the link to this speed in each direction."""
+    for machine in (LENDER, BORROWER):
+        _shape(machine, "eth0", megabits, max(32_768, int(megabits * 1e6 / 8 * _BURST_S)), "8mb")
 
 
-def on(namespace: str, *command: str) -> list[str]:
-    """The command that runs this one on one of the machines."""
-    return ["ip", "netns", "exec", namespace, *command]
+@contextmanager
+def switch(members: Sequence[Machine], megabits: int = 0) -> Iterator[None]:
+    """Create these machines and `SWITCH`. With `megabits`, each port has that speed in each direction."""
+    with _namespaces(SWITCH, *members):
+        SWITCH.ip("link add eth0 type bridge")
+        for one in members:
+            peer = f"name eth0 address {_mac(one)} netns {one.namespace}"
+            SWITCH.ip(f"link add {_port(one)} type veth peer {peer}", f"link set {_port(one)} master eth0 up")
+            if megabits:
+                _shape(SWITCH, _port(one), megabits)
+                limit_sending(one, megabits)
+        _bring_up(SWITCH, *members)
+        if len(members) >= _STATIC_ARP_FROM:
+            for one in members:
+                one.ip(*(f"neighbour add {to.address} lladdr {_mac(to)} dev eth0 nud permanent" for to in members))
+        yield
 
 
-def sent_bytes(namespace: str) -> int:
-    """How many bytes a machine has sent over the link."""
-    command = on(namespace, "cat", "/sys/class/net/eth0/statistics/tx_bytes")
-    return int(subprocess.run(command, capture_output=True, check=True).stdout)
+@contextmanager
+def machines(folder: Path, *names: str) -> Iterator[list[Machine]]:
+    """Machines on a switch, each with a home directory in `folder`. `weft down` runs on each at the end."""
+    made = [Machine(name, number, folder / name) for number, name in enumerate(names, start=1)]
+    with switch(made):
+        for name in names:
+            (folder / name).mkdir()
+        try:
+            yield made
+        finally:
+            with ThreadPoolExecutor() as threads:
+                list(threads.map(lambda machine: machine.try_run("weft", "down", "--force"), made))
 
 
-def _ip(namespace: str, *commands: str) -> None:
-    _run("ip", "-n", namespace, "-batch", "-", lines="".join(f"{command}\n" for command in commands))
+def limit_sending(machine: Machine, megabits: int) -> None:
+    """Limit what a machine on the switch sends."""
+    _shape(machine, "eth0", megabits)
 
 
-def _run(*command: str, lines: str = "") -> str:
-    if os.geteuid() != 0:
-        raise Unavailable("it needs root for network namespaces")
-    try:
-        return subprocess.run(command, input=lines, capture_output=True, text=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError) as error:
-        raise Unavailable(f"{' '.join(command)}: {getattr(error, 'stderr', '') or error}") from error
+def set_connected(machine: Machine, is_connected: bool, *, is_silent: bool = True) -> None:
+    """Change a machine's port at the switch. Unless that `is_silent`, the machine sees its link go down."""
+    SWITCH.ip(f"link set {_port(machine)} {'master eth0 up' if is_connected else 'nomaster' if is_silent else 'down'}")
 
 
-def is_disk_limit_possible() -> bool:
-    """Whether reads from a disk can be limited here."""
-    return Path("/sys/fs/cgroup/blkio/blkio.throttle.read_bps_device").exists()
+def set_addresses(machine: Machine, *addresses: str) -> None:
+    """Give a machine these addresses instead of those it has."""
+    for family in ("-4", "-6"):
+        machine.run("ip", family, "address", "flush", "dev", "eth0", "scope", "global")
+    for address in addresses:
+        machine.run("ip", "address", "add", address, "dev", "eth0", *(["nodad"] if ":" in address else []))
+
+
+@contextmanager
+def _namespaces(*members: Machine) -> Iterator[None]:
+    """Deletes them at the end, and kills the processes that remain in them."""
+    with ExitStack() as stack:
+        for machine in members:
+            administer("ip", "netns", "add", machine.namespace)
+            stack.callback(_delete, machine)
+        yield
+
+
+def _delete(machine: Machine) -> None:
+    for process in machine.processes():
+        with suppress(ProcessLookupError):
+            os.kill(process, signal.SIGKILL)
+    administer("ip", "netns", "delete", machine.namespace)
+
+
+def _bring_up(*members: Machine) -> None:
+    for machine in members:
+        machine.ip(f"address add {machine.address}/24 dev eth0", "link set lo up", "link set eth0 up")
+
+
+def _shape(machine: Machine, device: str, megabits: int, burst_bytes: int = 128 << 10, queue: str = "2mb") -> None:
+    """The default burst passes a whole GSO packet, which saves the CPU time of segmenting it."""
+    bucket = ("tbf", "rate", f"{megabits}mbit", "burst", str(burst_bytes), "limit", queue)
+    administer("tc", "-n", machine.namespace, "qdisc", "replace", "dev", device, "root", *bucket)
+
+
+def _port(machine: Machine) -> str:
+    return f"port{machine.number}"
+
+
+def _mac(machine: Machine) -> str:
+    return f"02:00:00:00:00:{machine.number:02x}"

@@ -1,36 +1,32 @@
-"""Coordinators and witnesses as processes, each with an HTTP client. Those that a test leaves are killed after it."""
+"""HTTP servers as processes, each with a client: coordinators, witnesses and the floors of benchmarks."""
 
-import os
 import subprocess
 import sys
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
 import httpx
 
-ROOT = Path(__file__).parents[1]
+from harness.processes import DEADLINE_S, Service, cpu_s_of, environment, run_module
+
 COORDINATOR = ("-m", "weft.coordinator")
+LISTENING = "listening on http://"
 
 
-class Server:
-    """A Python program whose first line ends with the URL at which it listens."""
+class Server(Service):
+    """A running program that has printed its URL. Those that a test leaves in `running` are killed after it."""
 
-    running: ClassVar[list["Server"]] = []
+    running: ClassVar[set["Server"]] = set()
 
-    def __init__(self, *arguments: str, **env: str) -> None:
+    def __init__(self, *command: str, **env: str) -> None:
+        super().__init__(" ".join(command[:3]), command, environment(**env), LISTENING)
         self.settings = env
-        self._log = tempfile.TemporaryFile("w+")  # noqa: SIM115 - `end` closes it.
-        self.child = subprocess.Popen(
-            [sys.executable, *arguments], stdout=subprocess.PIPE, stderr=self._log, text=True, env=environment(**env)
-        )
         self.client = httpx.Client(timeout=10, trust_env=False, verify=False)  # Loads no authorities.
-        self.running.append(self)
-        assert self.child.stdout is not None
-        line = self.child.stdout.readline()
-        assert " listening on http://" in line, (line, self.end())
-        self.client.base_url = self.url = line.split()[-1]
+        self.running.add(self)
+        self.url = self.start().split()[-1]
+        self.client.base_url = httpx.URL(self.url)
+        self.port = int(self.url.rpartition(":")[2])
 
     def get(self, path: str) -> Any:
         return self.client.get(path).json()
@@ -38,52 +34,29 @@ class Server:
     def post(self, path: str, body: Any, **headers: str) -> httpx.Response:
         return self.client.post(path, json=body, headers=headers)
 
-    def kill(self) -> None:
-        """Kill the process. Killing it twice is harmless."""
-        if self in self.running:
-            self.child.kill()
-            self.end()
-
-    def end(self) -> tuple[int, str]:
-        """Wait for the end, and return the exit status and the log."""
-        self.child.communicate(timeout=20)
-        self.running.remove(self)
+    def end(self, deadline_s: float = DEADLINE_S) -> tuple[int, str]:
+        outcome = super().end(deadline_s)
+        self.running.discard(self)
         self.client.close()
-        with self._log as log:
-            log.seek(0)
-            return self.child.returncode, log.read()
+        return outcome
 
     def processor_s(self) -> float:
-        """Return the processor time so far: the cost of its start, independent of the machine's other load."""
-        fields = Path(f"/proc/{self.child.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        """Return the CPU time so far, which does not depend on the machine's other load."""
+        return cpu_s_of(self.child.pid)
 
 
 class Coordinator(Server):
-    """A coordinator on a free port. `program` may be one that kills itself at a step."""
+    """A coordinator, by default on a free port. `program` may be one that kills itself at a step."""
 
     def __init__(self, directory: Path, *flags: str, program: Sequence[str] = COORDINATOR, **env: str) -> None:
-        super().__init__(*program, "--port", "0", "--data-dir", str(directory), *flags, **env)
+        super().__init__(sys.executable, *program, "--port", "0", "--data-dir", str(directory), *flags, **env)
         self.directory = directory
 
 
 def emergency_server(directory: Path, port: int = 0) -> Server:
     """Start a server that keeps blobs."""
-    return Server("-m", "weft.availability.server", "emergency", "--port", str(port), "--data", str(directory))
-
-
-def environment(**env: str) -> dict[str, str]:
-    """Return this process's environment without Weft's settings, and with these."""
-    clean = {
-        name: value for name, value in os.environ.items() if not name.startswith(("WEFT_", "COORDINATOR_", "ORCHD_"))
-    }
-    return {**clean, "PYTHONPATH": os.pathsep.join((str(ROOT), str(ROOT / "python"))), **env}
-
-
-def run_module(module: str, *arguments: str, **env: str) -> subprocess.CompletedProcess[str]:
-    """Run a module of Weft to its end, with only these settings."""
-    command = [sys.executable, "-m", module, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, env=environment(**env))
+    flags = ("--port", str(port), "--data", str(directory))
+    return Server(sys.executable, "-m", "weft.availability.server", "emergency", *flags)
 
 
 def attempt(*flags: str, **env: str) -> subprocess.CompletedProcess[str]:

@@ -1,19 +1,17 @@
 """Swap areas for the time of a benchmark: a file, and compressed memory (zram, zswap). All need root."""
 
 import os
-import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from harness.interrupts import uninterrupted
 from harness.unavailable import Unavailable
 
 _ZRAM = Path("/sys/class/zram-control")
 _ZSWAP = Path("/sys/module/zswap/parameters")
 _COMMAND_S = 30
-ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-"""Signals that end the benchmark: Ctrl-C, a supervisor, a closed terminal."""
 
 
 @contextmanager
@@ -97,20 +95,6 @@ def zswap_pool_bytes() -> int:
 def meminfo_bytes(name: str) -> int:
     """A field of `/proc/meminfo`."""
     return int(Path("/proc/meminfo").read_text().partition(f"{name}:")[2].split()[0]) << 10
-
-
-@contextmanager
-def uninterrupted() -> Iterator[None]:
-    """Delays Ctrl-C and its like to the end of the block, so that what is set up in it is also removed."""
-    arrived: list[int] = []
-    before = {number: signal.signal(number, lambda number, _: arrived.append(number)) for number in ENDING}
-    try:
-        yield
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
-        if arrived:
-            signal.raise_signal(arrived[0])
 
 
 def _add_zram() -> str:

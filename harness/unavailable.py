@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 
 class Unavailable(Exception):  # noqa: N818
-    """This machine cannot take part in a comparison; the message says why."""
+    """This machine lacks a program or a privilege; the message says which. A test that raises it is skipped."""
 
 
 @contextmanager

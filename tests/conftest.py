@@ -4,13 +4,14 @@ import gc
 import inspect
 import os
 import signal
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Generator, Iterator
 from pathlib import Path
 
 import pytest
 
 from harness.gpu.driver import VARIABLE, Driver, build_double
 from harness.journal_servers import NatsCluster, NatsServer, PostgresServer
+from harness.unavailable import Unavailable
 from tests.api_client import ApiClient, FakeLender, running_coordinator
 from tests.availability.lab import Lab
 from tests.markers import settings_of
@@ -56,6 +57,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Confi
 def pytest_collection_finish() -> None:
     """Keep the collector away from modules and collected tests. It would walk through them again and again."""
     gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup() -> Generator[None]:
+    """Skip a test if the harness finds that this machine lacks something."""
+    try:
+        return (yield)
+    except Unavailable as why:
+        pytest.skip(str(why))
+
+
+pytest_runtest_call = pytest_runtest_setup
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -13,7 +13,8 @@ from benches.far import suite
 from benches.far.jobs import JOBS, checksum
 from benches.rounds import ProgramKilled, Sample
 
-from harness.swap import file_area, uninterrupted
+from harness.interrupts import uninterrupted
+from harness.swap import file_area
 from weft.cli.run.control_group import find_swap_limit, parent_group
 from weft.model.errors import NotSupported
 

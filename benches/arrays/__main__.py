@@ -10,9 +10,9 @@ import sys
 from dataclasses import asdict
 
 from benches.arrays import mpi_rows, ray_broadcast
-from benches.links.lender import lenders
 from benches.rounds import ROUNDS, Row, end_run, heading, measured, selected, shown
 from harness import network
+from harness.clusters import lenders
 from harness.unavailable import if_available
 
 _ISOLATED = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
@@ -30,9 +30,9 @@ def compared(mib: int) -> list[Row]:
 def batch() -> list[Row]:
     """A second round trip would double the time."""
     row = Row("256 random rows, one row", "ms", "≤ 1.50")
-    with network.link(_ROUND_TRIP_MS / 2), lenders(64, count=3) as environment:
+    with network.link(_ROUND_TRIP_MS / 2), lenders(64, 3, network.LENDER) as environment:
         for _ in range(ROUNDS):
-            sample = measured(network.on(network.BORROWER, sys.executable, "-m", "benches.arrays.batch"), environment)
+            sample = measured(network.BORROWER.command(sys.executable, "-m", "benches.arrays.batch"), environment)
             row.floor.append(sample["row_ms"])
             row.weft.append(sample["batch_ms"])
     heading(f"rows of 256 bytes with two replicas, at a round trip of {_ROUND_TRIP_MS} ms")

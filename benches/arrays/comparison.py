@@ -20,9 +20,9 @@ import pyarrow as pa
 import pyarrow.compute
 
 import weft
-from benches.far.suite import two_lenders
 from benches.peers.timing import WALK_BYTES, Operation
 from benches.rounds import ROUNDS, Row, weft_program
+from harness.clusters import lenders
 
 COLUMNS, TABLE_COLUMNS, TABLE_TIMES = 1_024, 50, 4
 TURNS = 3
@@ -111,7 +111,7 @@ def one_column(cluster: weft.Cluster, size_bytes: int) -> Row:
 
 
 def main(mib: int) -> list[Row]:
-    with two_lenders(TABLE_TIMES * mib // 2 + 16) as environment:
+    with lenders(TABLE_TIMES * mib // 2 + 16) as environment:
         os.environ.update(environment)
         with weft.connect() as cluster:
             table = np.random.default_rng(1).random(((mib << 20) // 4 // COLUMNS, COLUMNS), "f4")

@@ -16,8 +16,8 @@ import pyarrow.compute
 
 import weft
 from benches.arrays.comparison import COLUMNS, TABLE_COLUMNS, timed
-from benches.far.suite import two_lenders
 from benches.rounds import ROUNDS, Row, Sample, end_run, heading, in_turn
+from harness.clusters import lenders
 from harness.swap import meminfo_bytes
 
 TIMES = 10
@@ -87,7 +87,7 @@ def main(mib: int) -> list[Row]:
     rows = {name: Row(name, "s", _BOUND) for name in _TIMED} | {_MEMORY: Row(_MEMORY, "GB", _BOUND)}
     out = np.ones(((mib << 20) // _ROW.nbytes, COLUMNS), "f4")
     heading(f"{TIMES * mib} MiB, {ROUNDS} rounds (floor: {TIMES} times {mib} MiB)")
-    with two_lenders(TIMES * mib // 2 + 64) as environment:
+    with lenders(TIMES * mib // 2 + 64) as environment:
         os.environ.update(environment)
         with weft.connect() as cluster:
 

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import numpy as np
 
-from benches.crews import DEADLINE_S, Host, loopback_cluster, reply
 from benches.hosts.content import ROW_BYTES, table
 from benches.hosts.worker import BATCH_ROWS, received_bytes
 from benches.rounds import Row, Sample, heading, in_turn
 from harness import network
+from harness.clusters import DEADLINE_S, ENCRYPTED, Cluster, Host, reply
 from harness.unavailable import Unavailable
 
 _BATCHES = 100
@@ -35,9 +35,9 @@ def compared(mib: int) -> list[Row]:
     for mode, encryption in (("checksums", "off"), ("encrypted", "on")):
         with (
             network.link(),
-            loopback_cluster(1, 2 * mib + 16, network.LENDER, WEFT_ENCRYPTION=encryption) as (host, _),
+            Cluster(ENCRYPTED | {"WEFT_ENCRYPTION": encryption}, 1, 2 * mib + 16, network.LENDER) as host,
         ):
-            weft = partial(host.measure, "arrays.program", "rows", mib)
+            weft = partial(host.measure, "benches.arrays.program", "rows", mib)
             rows += in_turn({"batch": Row(f"rows, {mode}, MPI", "µs", "")}, partial(_fastest_mpi, host, mib), weft)
     return rows
 

@@ -17,10 +17,10 @@ from typing import Any
 
 import numpy as np
 
-from benches.crews import DEADLINE_S, Host, reply
 from benches.hosts.cluster import COUNTS, MEGABITS, MIB, cluster, read_everywhere, together
 from benches.hosts.content import table
 from benches.rounds import ROUNDS, Row, heading, shown
+from harness.clusters import DEADLINE_S, Host, reply
 from harness.unavailable import Unavailable
 from weft.cli.demo.crew import Child
 

@@ -6,9 +6,9 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from benches.crews import loopback_cluster
 from benches.hosts.content import ROW_BYTES
 from benches.rounds import ROUNDS, Row, Sample, floor_path, floor_program, heading, in_turn, selected, shown
+from harness.clusters import ENCRYPTED, Cluster
 
 MIB = int(os.environ.get("WEFT_BENCH_ARRAY_MIB", "1024"))
 _MASKED_MIB, _STOPPED_MIB = max(1, MIB // 4), max(4, MIB // 16)
@@ -78,9 +78,9 @@ def files() -> list[Row]:
 def stopped() -> list[Row]:
     def seconds(kind: str) -> float:
         # A new cluster each time, because the coordinator may have given up on the stopped lender.
-        with loopback_cluster(2, _STOPPED_MIB + 16) as (host, pids):
-            lenders = (f"{name}={pid}" for name, pid in pids.items())
-            return host.measure("arrays.program", kind, _STOPPED_MIB, *lenders)["seconds"]
+        with Cluster(ENCRYPTED, 2, _STOPPED_MIB + 16) as host:
+            lenders = (f"{name}={node.child.pid}" for name, node in host.nodes.items())
+            return host.measure("benches.arrays.program", kind, _STOPPED_MIB, *lenders)["seconds"]
 
     heading(f"reading {_STOPPED_MIB} MiB with one of two replicas stopped by SIGSTOP (floor: the promised time)")
     rows = []
@@ -105,8 +105,8 @@ _PARTS = {
 @contextmanager
 def _cluster(lenders: int, **settings: str) -> Iterator[Callable[[str, int], Sample]]:
     """Yields a function that runs a job. The capacity is for two arrays, because deletion is asynchronous."""
-    with loopback_cluster(lenders, 2 * MIB // lenders + 16, **settings) as (host, _):
-        yield partial(host.measure, "arrays.program")
+    with Cluster(ENCRYPTED | settings, lenders, 2 * MIB // lenders + 16) as host:
+        yield partial(host.measure, "benches.arrays.program")
 
 
 def _transfers(mode: str, bound: str, floor: Callable[[], Sample], **settings: str) -> list[Row]:

@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
 
-from benches.crews import DEADLINE_S, Host, loopback_cluster
 from benches.rounds import ROUNDS, Row, end_run, heading, in_turn, selected, shown
 from harness import network
+from harness.clusters import DEADLINE_S, ENCRYPTED, Cluster, Host
 from harness.datasets.servers import BUCKET, ask, entered, s3_settings, serve_s3, start_worker
 
 _FILES, _FILE_BYTES, _THREADS, _ROUND_TRIP_MS = 200, 100_000, 4, 20
@@ -30,9 +30,7 @@ def mounted(host: Host, *command: str) -> Iterator[tuple[str, int]]:
     (folder := host.folder / "mounted").mkdir(exist_ok=True)
     command = (*command, str(folder))
     environment = {**host._environment, **host.settings}  # noqa: SLF001
-    with subprocess.Popen(
-        entered(host, *command) if host.namespace else command, env=environment, stdout=subprocess.DEVNULL
-    ) as process:
+    with subprocess.Popen(entered(host, *command), env=environment, stdout=subprocess.DEVNULL) as process:
         try:
             deadline_s = time.monotonic() + DEADLINE_S
             while not folder.is_mount():
@@ -55,14 +53,14 @@ def epochs() -> list[Row]:
     rows: dict[str, Row] = {}
     with (
         network.link(_ROUND_TRIP_MS / 2),
-        Host({"PYTHONPATH": str(Path.cwd())}, network.LENDER) as server,
-        loopback_cluster(2, 512, network.BORROWER) as (host, _),
+        Host({}, network.LENDER) as server,
+        Cluster(ENCRYPTED, 2, 512, network.BORROWER) as host,
     ):
         (files := server.folder / "files").mkdir()
         for number in range(_FILES):
             (files / str(number)).write_bytes(os.urandom(_FILE_BYTES))
-        serve_s3(server, network.LENDER_ADDRESS, files)
-        host.settings |= s3_settings(network.LENDER_ADDRESS)
+        serve_s3(server, network.LENDER.address, files)
+        host.settings |= s3_settings(network.LENDER.address)
         worker, url = start_worker(host), f"s3://{BUCKET}"
 
         def measure(name: str, url: str, options: dict[str, object], bounds: tuple[str, str] = ("", "")) -> None:
@@ -97,7 +95,7 @@ def epochs() -> list[Row]:
 
 def scan() -> list[Row]:
     heading(f"a warm sequential read of {_SCANNED_MIB} MiB (encrypted, 2 lenders; floor: Cache.get)")
-    with loopback_cluster(2, 2 * _SCANNED_MIB) as (host, _):
+    with Cluster(ENCRYPTED, 2, 2 * _SCANNED_MIB) as host:
         (source := host.folder / "source").mkdir()
         (source / "file").write_bytes(os.urandom(1 << 20) * _SCANNED_MIB)
         time.sleep(_SETTLED_S)
@@ -120,7 +118,7 @@ def memory() -> list[Row]:
         return int(Path(f"/proc/{pid}/status").read_text().partition("VmRSS:")[2].split()[0]) << 10
 
     heading(f"a mount's memory after a stat of each of {_MANY_FILES:,} files (floor: the promised size)")
-    with loopback_cluster(1, 512) as (host, _):
+    with Cluster(ENCRYPTED, 1, 512) as host:
         for number in range(_MANY_FILES):
             folder = host.folder / f"source/train/n{number // 1000:08}"
             folder.mkdir(parents=True, exist_ok=True) if number % 1000 == 0 else None

@@ -15,12 +15,12 @@ from contextlib import contextmanager
 from functools import partial
 
 from benches.far import unchanged
-from benches.far.suite import PEAK_MIB, Environment, two_lenders
+from benches.far.suite import PEAK_MIB, Environment
 from benches.far.unchanged import LOCAL_BYTES_MIN, RUN_S_MAX, SHARES, ProgramFailed, Ran
 from benches.far.zram import run_with_zram
-from benches.links.lender import lenders
 from benches.rounds import Row, figure
 from harness import network
+from harness.clusters import lenders
 from harness.swap import zram_area
 from harness.unavailable import if_available
 
@@ -80,13 +80,13 @@ def compare(names: Sequence[str], shares: Sequence[float], *, megabits: int = 0,
 def _cluster(megabits: int) -> Iterator[tuple[list[str], Environment]]:
     """Two lenders: the words before a command that uses them, and its environment."""
     if not megabits:
-        with two_lenders() as environment:
+        with lenders(PEAK_MIB) as environment:
             yield [], environment
         return
     with network.link():
         network.limit(megabits)
-        with lenders(PEAK_MIB, 2) as environment:
-            yield network.on(network.BORROWER), environment | {"WEFT_TRANSPORT": "tcp"}
+        with lenders(PEAK_MIB, 2, network.LENDER) as environment:
+            yield network.BORROWER.command(), environment | {"WEFT_TRANSPORT": "tcp"}
 
 
 def _with_zram(run_it: Callable[..., Ran], local_bytes: int, peak_bytes: int) -> Ran:

@@ -16,8 +16,9 @@ import numpy as np
 import weft
 from benches.far.jobs import JOBS, Words
 from benches.far.region import Sample, measured_in
-from benches.far.suite import PEAK_MIB, REGION, SHARES, two_lenders
-from benches.servers import cpu_s_of
+from benches.far.suite import PEAK_MIB, REGION, SHARES
+from harness import clusters
+from harness.processes import cpu_s_of
 
 NAMES = ("sort", "group-by", "random reads")
 
@@ -30,7 +31,7 @@ def main() -> None:
         return
     columns = ("run time", "program", "pager", "lenders", "pages in", "pages out")
     print(f"{'seconds':<20}" + "".join(f"{column:>11}" for column in columns))
-    with two_lenders() as environment:
+    with clusters.lenders(PEAK_MIB) as environment:
         for name in NAMES:
             for share in SHARES:
                 command = [sys.executable, "-m", "benches.far.cpu_time", name, str(share), *lender_processes()]

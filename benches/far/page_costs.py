@@ -12,8 +12,9 @@ import numpy as np
 import weft
 from benches.far.cpu_time import lender_processes
 from benches.far.jobs import Words
-from benches.far.suite import two_lenders
-from benches.servers import cpu_s_of
+from benches.far.suite import PEAK_MIB
+from harness.clusters import lenders
+from harness.processes import cpu_s_of
 
 SIZE_BYTES = 64 << 20
 PAGE_WORDS = 512
@@ -31,7 +32,7 @@ WAYS = {
 def main() -> None:
     """Print a line for each way."""
     print(f"{'µs for a page (of CPU time)':<30}{'from a lender':>18}{'from the tier':>18}")
-    with two_lenders() as environment:
+    with lenders(PEAK_MIB) as environment:
         os.environ.update(environment)
         with weft.connect() as cluster:
             regions = {mode: _filled(cluster, mode) for mode in ("exclusive", "read")}

@@ -6,22 +6,20 @@ machine does not allow is left out, with the reason.
 """
 
 import os
-import secrets
-import signal
 import statistics
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 
 from benches.far.jobs import JOBS
 from benches.rounds import OUT, ProgramKilled, Row, Sample, figure, floor_program, heading, in_turn, measured, show
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
+from harness import clusters
 from harness.cgroups import control_group
-from harness.swap import ENDING, file_area, swapped_to, zram_area
+from harness.interrupts import ended_by_signals
+from harness.swap import file_area, swapped_to, zram_area
 from harness.unavailable import if_available
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
-from weft.cli.demo.crew import Crew
 
 PEAK_MIB = int(os.environ.get("WEFT_BENCH_FAR_MIB", "256"))
 """The buffer of each job: 32 M int64."""
@@ -31,7 +29,6 @@ TURNS = 3
 """Runs in each round where something is promised, so that a minute of other load cannot decide the result."""
 SHARES = (1.0, 0.75, 0.5, 0.25)
 SORT_PROMISED = {0.75: "≤ 1.30", 0.5: "≤ 1.80", 0.25: "≤ 3.00"}
-LENDERS = ("one", "two")
 TRIES_MAX = 3
 """The kernel kills a program now and then while a busy disk does not take its pages."""
 
@@ -48,7 +45,7 @@ def run() -> list[Row]:
     """Measures what this machine allows, and prints a line for each job and share."""
     print(f"\nfar memory: {PEAK_MIB} MiB a job; run time as a ratio to all local, median (minimum to maximum)")
     with ended_by_signals(), ExitStack() as stack:
-        lenders = stack.enter_context(two_lenders())
+        lenders = stack.enter_context(clusters.lenders(PEAK_MIB))
         ways = _ways(stack, lenders)
         print(f"{'':24}{'all local':>10}" + "".join(f"{way:>24}" for way in ways), flush=True)
         return [row for job in JOBS for row in _compare(job, ways)] + [_slow_faults(lenders), *_walks(lenders)]
@@ -128,19 +125,6 @@ def _beside_a_file(job: str, rows: dict[tuple[float, str], Row]) -> list[Row]:
     ]
 
 
-@contextmanager
-def two_lenders(mib: int = PEAK_MIB) -> Iterator[Environment]:
-    """Two lenders of this size each, and the environment of programs that use them."""
-    secret = secrets.token_hex(32)
-    # An extent that moves to the other lender would take part of the speed.
-    settings = {"WEFT_SECRET": secret, "WEFT_TRANSPORT": "tcp", "WEFT_MIGRATE": "off"}
-    with Crew(settings, without=OWN_SETTINGS) as crew:
-        url = start_coordinator(crew)
-        for name in LENDERS:
-            start_node(crew, name, url, mib << 20)
-        yield {COORDINATOR: url, "WEFT_SECRET": secret, "WEFT_TRANSPORT": "tcp"}
-
-
 def _swapping(area: Path) -> Run:
     """Jobs in a control group, with the area for what is beyond its limit."""
 
@@ -193,14 +177,3 @@ def _walks(lenders: Environment) -> list[Row]:
 
 def _program(module: str, *arguments: object, environment: Environment | None = None) -> Sample:
     return measured([sys.executable, "-m", f"benches.far.{module}", *map(str, arguments)], environment)
-
-
-@contextmanager
-def ended_by_signals() -> Iterator[None]:
-    """SIGTERM and a closed terminal end the suite as Ctrl-C does, so that swap areas and groups are removed."""
-    before = {number: signal.signal(number, signal.default_int_handler) for number in ENDING}
-    try:
-        yield
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)

@@ -25,10 +25,13 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
-from benches.far.suite import TRIES_MAX, Environment, ended_by_signals, two_lenders
+from benches.far.suite import PEAK_MIB, TRIES_MAX, Environment
 from benches.far.swap_path import show_page_times
-from benches.rounds import OUT, Row, figure, meanwhile
+from benches.rounds import OUT, Row, figure
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
+from harness.clusters import lenders
+from harness.interrupts import ended_by_signals
+from harness.meanwhile import meanwhile
 from harness.swap import file_area, swapped_to
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.cli.run.swap import find_swap_obstacle
@@ -91,7 +94,7 @@ def run(names: Collection[str] = PROGRAMS, chosen: Collection[str] = (FILE, *FAR
         return []
     print("\nunchanged programs")
     rows: list[Row] = []
-    with workplace() as folder, two_lenders() as environment:
+    with workplace() as folder, lenders(PEAK_MIB) as environment:
         if "--swap" in chosen:
             show_page_times(folder, PAGES_BYTES, environment)
         print(f"{'':<28}{'ordinary':>10}{FILE:>16}" + "".join(f"{way:>12}{'ratio':>7}" for way in FAR))

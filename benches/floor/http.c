@@ -1,6 +1,6 @@
 /* A minimal HTTP server: one thread, one connection at a time, a fixed answer.
  *
- *   http PATH          prints its port; a POST's body is appended to PATH and synced before the answer, a GET is answered
+ *   http PATH          prints its URL; a POST's body is appended to PATH and synced before the answer, a GET is answered
  *                      at once. Ends with its parent. */
 #include "floor.h"
 
@@ -16,7 +16,7 @@ int main(int argc, char **argv) {
     if (log < 0) DIE(argv[1]);
     struct sockaddr_in address;
     int listener = listening(&address);
-    printf("%d\n", ntohs(address.sin_port));
+    printf("listening on http://127.0.0.1:%d\n", ntohs(address.sin_port));
     fflush(stdout);
     static char input[1 << 16], output[512];
     int length = snprintf(output, sizeof output,

@@ -2,12 +2,12 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
-from benches.crews import Host, cluster_settings, reply
 from benches.rounds import Sample
 from harness import network
-from weft.cli.demo.cluster import COORDINATOR, start_coordinator, start_node
+from harness.clusters import Host, hosts_on_switch, reply
+from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Child
 
 COUNTS = [int(count) for count in os.environ.get("WEFT_BENCH_HOSTS", "4 16").split()]
@@ -21,11 +21,7 @@ def cluster(count: int) -> Iterator[tuple[dict[str, Host], list[Child]]]:
     """Yields the hosts by address, and their workers."""
     if not 2 <= count <= network.PORTS_MAX:
         raise SystemExit(f"WEFT_BENCH_HOSTS has {count}; use numbers from 2 to {network.PORTS_MAX}")
-    settings = cluster_settings()
-    with network.switch(count, MEGABITS) as namespaces, ExitStack() as stack:
-        switch = stack.enter_context(Host(settings, network.SWITCH))
-        url = settings[COORDINATOR] = start_coordinator(switch, host=network.SWITCH_ADDRESS)
-        hosts = {address: stack.enter_context(Host(settings, name)) for address, name in namespaces.items()}
+    with hosts_on_switch(count, MEGABITS) as (url, hosts):
         for rank, (address, host) in enumerate(hosts.items()):
             start_node(host, f"host{rank}", url, (8 * MIB + 16) << 20, host=address)
         workers = []

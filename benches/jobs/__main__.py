@@ -13,7 +13,6 @@ from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 
-from benches.far.suite import ended_by_signals
 from benches.far.unchanged import ROUNDS, local_bytes_of
 from benches.jobs.catalogue import JOBS, OTHER_JOBS, prepare
 from benches.jobs.costs import cost_lines
@@ -21,6 +20,7 @@ from benches.jobs.modes import DEFAULT_MODES, MODES, WEFT_MODES, Setup
 from benches.jobs.results import HEADING, Result, mean_lines
 from benches.jobs.sampled_run import Launch, Outcome, run_sampled
 from benches.rounds import OUT, end_run
+from harness.interrupts import ended_by_signals
 from harness.unavailable import if_available
 
 

@@ -6,11 +6,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from benches.far.suite import two_lenders
 from benches.jobs.sampled_run import Launch
-from benches.links.lender import lenders
 from harness import network
 from harness.cgroups import charged_for, control_group, limit_file, throttled_disk
+from harness.clusters import lenders
 from harness.swap import file_area, swapped_to, zswap, zswap_pool_bytes
 from weft.model.constants import MIB
 
@@ -68,10 +67,10 @@ def _weft(
             stack.enter_context(network.link(_ROUND_TRIP_MS / 2 if has_delay else 0))
             if megabits:
                 network.limit(megabits)
-            environment = stack.enter_context(lenders(lent_mib, count=2)) | {"WEFT_TRANSPORT": "tcp"}
-            supervisor = network.on(network.BORROWER, *supervisor)
+            environment = stack.enter_context(lenders(lent_mib, machine=network.LENDER))
+            supervisor = network.BORROWER.command(*supervisor)
         else:
-            environment = stack.enter_context(two_lenders(lent_mib))
+            environment = stack.enter_context(lenders(lent_mib))
         if is_capped:
             groups.append(stack.enter_context(control_group()))
             limit_file(groups[0]).write_text(str(allowed_bytes(setup.local_bytes)))

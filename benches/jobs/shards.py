@@ -13,9 +13,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from benches.jobs.modes import WEFT_MODES, Setup
+from harness.processes import ROOT
 from weft.cli.run.process_tree import descendants
 
-_SOURCE = Path(__file__).with_name("programs") / "parallel_fill.c"
+_SOURCE = ROOT / "harness/parallel_fill.c"
 _SHARE_MAX = 0.4
 _TIMEOUT_S = 900
 

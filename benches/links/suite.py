@@ -13,11 +13,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benches.links.content import CONTENTS
-from benches.links.lender import lenders
 from benches.links.program import PAGES
 from benches.rounds import ROUNDS, Row, Sample, heading, in_turn, measured, shown
 from harness import network
-from harness.cgroups import control_group, throttled_disk
+from harness.cgroups import control_group, is_disk_limit_possible, throttled_disk
+from harness.clusters import lenders
 from harness.unavailable import if_available
 
 MIB = int(os.environ.get("WEFT_BENCH_LINK_MIB", "128"))
@@ -45,7 +45,7 @@ def _machines(delay_ms: float, lend_mib: int) -> Iterator[tuple[Path, dict[str, 
     """A lender behind the fastest link. Yields a folder on a disk, and the environment of programs that borrow."""
     with network.link(delay_ms), tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
         network.limit(max(_SPEEDS.values()))
-        with lenders(lend_mib) as borrower:
+        with lenders(lend_mib, 1, network.LENDER) as borrower:
             yield Path(folder), borrower
 
 
@@ -94,7 +94,7 @@ def _compare(name: str, bound: str, job: str, path: Path, borrower: dict[str, st
 
 
 def _beside_disk(content: str, megabits: int, path: Path, borrower: dict[str, str]) -> list[Row]:
-    if not network.is_disk_limit_possible():
+    if not is_disk_limit_possible():
         print("a disk of the link's speed is left out: there is no blkio control group (version 1) here")
         return []
     return in_turn(
@@ -105,7 +105,7 @@ def _beside_disk(content: str, megabits: int, path: Path, borrower: dict[str, st
 
 
 def _on_region(job: str, path: Path, borrower: dict[str, str]) -> Sample:
-    command = network.on(network.BORROWER, sys.executable, "-m", "benches.links.program", job, str(path), "region")
+    command = network.BORROWER.command(sys.executable, "-m", "benches.links.program", job, str(path), "region")
     # The compressed tier would keep pages off the link that is measured here.
     return measured([*command, path.name], borrower | {"WEFT_COMPRESSED_TIER": "off"})
 

@@ -152,7 +152,7 @@ def parties(congestion: str, buffer_kib: int) -> list[Party]:
         "PEERS_REDIS": redis,
         "PEERS_MEMCACHED": memcached,
         "LD_LIBRARY_PATH": environment.library_path(),
-        "PYTHONPATH": "",
+        "PYTHONPATH": str(HERE.parents[1]),
     }
 
     def asking(command: list[str], extra: dict[str, str]) -> Callable[[list[Operation]], dict[str, float]]:

@@ -4,7 +4,9 @@ import os
 from collections.abc import Callable
 
 from stores import Connection, Operation, key, keys, run
-from timing import FILLED, free_port
+from timing import FILLED
+
+from harness.ports import free_port
 
 
 def calls(connection: Connection, operation: Operation, value: bytes) -> Callable[[int], None]:

@@ -10,14 +10,12 @@ import ctypes
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple, NoReturn
 
-PORTS = range(10_000, 20_000)
 WALK_BYTES = 64 << 20
 PROGRAM_SECONDS_MAX = 60
 START_SECONDS_MAX = 10
@@ -96,28 +94,6 @@ def beside(*arguments: str) -> subprocess.Popen[str]:
     """Starts the other end of the transfers: this same program with other arguments."""
     command = [sys.executable, *sys.orig_argv[1 : -len(sys.argv[1:]) or None], *arguments]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-
-
-def free_port() -> int:
-    """Returns a port that no other caller gets, in any process, until this one ends.
-
-    It is below the range that the kernel uses for outgoing connections, so a server can be started on it later, and
-    repeatedly.
-    """
-    for port in PORTS[os.getpid() % 9_000 :]:
-        # An abstract name belongs to the network namespace, like ports, and leaves no file.
-        held = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            held.bind(f"\0weft-tests-port-{port}")
-            with socket.socket() as probe:
-                probe.bind(("127.0.0.1", port))
-        except OSError:
-            held.close()
-            continue
-        # The name stays bound until this process ends.
-        held.detach()
-        return port
-    raise OSError(f"no port from {PORTS[0]} to {PORTS[-1]} is free")
 
 
 def daemon(command: list[str]) -> subprocess.Popen[bytes]:

@@ -16,7 +16,7 @@ import numpy as np
 
 import weft
 from benches.rounds import Sample, floor_path
-from harness.network import LENDER_ADDRESS
+from harness.network import LENDER
 from weft.dataplane import RegionMemory
 from weft.model.constants import MIB
 
@@ -54,7 +54,7 @@ def fill() -> Sample:
 
 def lend_floor() -> NoReturn:
     """Serves the floor's pages until standard input ends."""
-    listener = socket.create_server((LENDER_ADDRESS, _FLOOR_PORT))
+    listener = socket.create_server((LENDER.address, _FLOOR_PORT))
     threading.Thread(target=_library().lend, args=(listener.fileno(),), daemon=True).start()
     print("ready", flush=True)
     sys.stdin.read()
@@ -62,7 +62,7 @@ def lend_floor() -> NoReturn:
 
 
 def floor(threads: int) -> Sample:
-    return {"rate": _library().floor_faults_per_second(LENDER_ADDRESS.encode(), _FLOOR_PORT, threads, _SECONDS)}
+    return {"rate": _library().floor_faults_per_second(LENDER.address.encode(), _FLOOR_PORT, threads, _SECONDS)}
 
 
 def faults(threads: int) -> Sample:

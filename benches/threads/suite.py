@@ -4,17 +4,16 @@ Random faults are compared with a minimal event loop (`floor/threads.c`), concur
 faults beside a stopped lender with the same faults while it runs. Paging by signals is compared with userfaultfd.
 """
 
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from benches.links.lender import lenders
 from benches.rounds import Row, Sample, beside, heading, in_turn, measured
 from benches.threads.program import REGION_MIB
 from harness import network
+from harness.clusters import lenders
 from harness.unavailable import if_available
 
 _PROGRAM = (sys.executable, "-m", "benches.threads.program")
@@ -34,17 +33,17 @@ def run() -> list[Row]:
 @contextmanager
 def _cluster(round_trip_ms: float, count: int) -> Iterator[Callable[..., Sample]]:
     """Lenders that hold the region, behind a link. Yields a function that runs a job on the other machine."""
-    with network.link(round_trip_ms / 2), lenders(REGION_MIB + 64, count) as environment:
+    with network.link(round_trip_ms / 2), lenders(REGION_MIB + 64, count, network.LENDER) as environment:
 
         def job(*arguments: object, **settings: str) -> Sample:
-            return measured(network.on(network.BORROWER, *_PROGRAM, *map(str, arguments)), environment | settings)
+            return measured(network.BORROWER.command(*_PROGRAM, *map(str, arguments)), environment | settings)
 
         job("fill")
         yield job
 
 
 def _rows(round_trip_ms: float) -> Iterator[Row]:
-    with _cluster(round_trip_ms, 1) as job, beside(network.on(network.LENDER, *_PROGRAM, "lend_floor")):
+    with _cluster(round_trip_ms, 1) as job, beside(network.LENDER.command(*_PROGRAM, "lend_floor")):
         for threads in (1, *_MANY):
             row = Row(f"{round_trip_ms:g} ms, {threads} at random", "1/s", "≥ 0.70" if round_trip_ms else "")
             yield from in_turn({"rate": row}, partial(job, "floor", threads), partial(job, "faults", threads))
@@ -72,6 +71,6 @@ def signal_rows(round_trip_ms: float) -> Iterator[Row]:
 
 
 def _process_of(lender: str) -> int:
-    pids = subprocess.run(["ip", "netns", "pids", network.LENDER], capture_output=True, text=True, check=True).stdout
-    (pid,) = (pid for pid in pids.split() if lender in Path(f"/proc/{pid}/cmdline").read_text().split("\0"))
-    return int(pid)
+    processes = network.LENDER.processes()
+    (pid,) = (pid for pid in processes if lender in Path(f"/proc/{pid}/cmdline").read_text().split("\0"))
+    return pid

@@ -1,4 +1,4 @@
-"""A source on a host of its own, and what it has sent. Servers run in network namespaces that have no route out."""
+"""A source on a host of its own. Servers run in network namespaces that have no route out."""
 
 import json
 import subprocess
@@ -6,9 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benches.crews import DEADLINE_S, Host, reply
-
-from harness import network
+from harness.clusters import DEADLINE_S, Host, reply
 from weft.cli.demo.crew import Child
 
 S3_PORT, _SFTP_PORT = 8333, 2222
@@ -56,15 +54,7 @@ def sshfs(host: Host, address: str, folder: Path) -> Iterator[Path]:
 
 def entered(host: Host, *command: str) -> list[str]:
     """A command in a host's network, whose mounts the other processes see."""
-    return ["nsenter", f"--net=/run/netns/{host.namespace}", *command]
-
-
-def limit(host: Host, megabits: int) -> None:
-    """Slow down what a host sends."""
-    bucket = ("tbf", "rate", f"{megabits}mbit", "burst", "128kb", "limit", "2mb")
-    subprocess.run(
-        network.on(host.namespace or "", "tc", "qdisc", "replace", "dev", "eth0", "root", *bucket), check=True
-    )
+    return ["nsenter", f"--net=/run/netns/{host.machine.namespace}", *command] if host.machine else [*command]
 
 
 def start_worker(host: Host, environment: dict[str, str] | None = None) -> Child:

@@ -54,7 +54,8 @@ def _newest_release(series: str | None, apt_options: Sequence[str]) -> str:
     prefix = rf"{re.escape(series)}\." if series else ""
     pattern = rf"^linux-image-{prefix}[0-9.]+(\+deb[0-9]+|-[0-9]+)-amd64$"
     listed = _output("apt-cache", *apt_options, "search", "--names-only", pattern)
-    if not (releases := re.findall(r"^linux-image-(\S+)", listed, re.MULTILINE)):
+    releases: list[str] = re.findall(r"^linux-image-(\S+)", listed, re.MULTILINE)
+    if not releases:
         raise SystemExit("weft: apt knows no kernel for a guest; run apt-get update")
     return max(releases, key=lambda name: [int(number) for number in re.findall(r"\d+", name)])
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import httpx
 import pytest
-from benches.peers.timing import free_port
 
 import weft
+from harness.ports import free_port
 from tests.browser import BrowserPage, open_browser
 from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Crew

@@ -11,9 +11,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from benches.peers.timing import free_port
-
 import weft
+from harness.ports import free_port
 from tests.engines.disaggregated import prefill_and_decode
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew

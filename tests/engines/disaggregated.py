@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import httpx
-from benches.peers.timing import free_port
 
+from harness.ports import free_port
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.failure import CommandFailed
 

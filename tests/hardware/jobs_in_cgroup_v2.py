@@ -9,8 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from benches.far.suite import two_lenders
-
+from harness.clusters import lenders
 from tests.kernels.guest import USER
 from tests.process.run.filling_programs import FILL, FILL_UNPAGED
 
@@ -57,7 +56,7 @@ def check_default_size(output: str) -> None:
 
 
 def main() -> None:
-    with two_lenders(600) as environment:
+    with lenders(600) as environment:
         for limit in ("memory.max", "memory.high"):
             check_default_size(finish(Cgroup(f"lone-{limit}", limit, environment).start("a", FILL, "180"), 0))
 

@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from benches.far.suite import two_lenders
+from harness.clusters import lenders
 
 MIB = 1 << 20
 LOCAL_BYTES = 32 * MIB
@@ -52,7 +52,7 @@ def run(environment: dict[str, str], *before: str) -> tuple[dict[str, int], str]
 
 
 def main() -> None:
-    with two_lenders() as environment:
+    with lenders(256) as environment:
         (PARAMETERS / "enabled").write_text("N")
         figures, _ = run(environment)
         assert (figures["pool_max"], figures["pool"]) == (0, 0)

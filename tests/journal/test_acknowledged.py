@@ -9,7 +9,9 @@ import msgspec
 import pytest
 
 from harness.core import append_all, core_with_nodes
-from harness.journal_servers import PostgresServer, free_port, wait_for_port
+from harness.journal_servers import PostgresServer
+from harness.ports import free_port, is_listening
+from harness.waiting import wait_until
 from weft.journal import MemoryJournal
 from weft.journal.acknowledged import AcknowledgedTail
 from weft.journal.postgres import PostgresJournal
@@ -93,7 +95,7 @@ def test_pooler_must_keep_sessions(postgres_server: PostgresServer, mode: str) -
             await journal.close()
 
     try:
-        wait_for_port(port, pooler)
+        wait_until(lambda: is_listening(port))
         if mode == "session":
             asyncio.run(scenario())
         else:

@@ -13,7 +13,8 @@ import msgspec
 import pytest
 
 from harness.core import CoreHarness, register_node
-from harness.journal_servers import PostgresServer, free_port
+from harness.journal_servers import PostgresServer
+from harness.ports import free_port
 from weft.journal.postgres import PostgresJournal
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position

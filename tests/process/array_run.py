@@ -19,7 +19,8 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
-from harness.machines import Machine, machines
+from harness.machines import Machine
+from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.conftest import PROGRAMS
 

@@ -19,8 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from benches.peers.timing import free_port
-
+from harness.ports import free_port
 from weft.runtime.child_process import end_with_parent
 from weft.testing.celestia import mint_token
 

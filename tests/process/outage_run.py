@@ -21,8 +21,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.journal_servers import PostgresServer, find_nats_server
-from harness.machines import machines, set_connected
+from harness.journal_servers import PostgresServer, nats_program
+from harness.network import machines, set_connected
 from harness.waiting import wait_until
 from tests.process.conftest import PROGRAMS
 from weft.model.grant import http_token
@@ -50,18 +50,6 @@ for line in sys.stdin:
 """
 
 
-class PostgresOnMachine(PostgresServer):
-    def __init__(self, machine):
-        self.machine = machine
-        super().__init__(f"listen_addresses={machine.address}")
-
-    def start(self):
-        (self.directory / "data" / "pg_hba.conf").write_text("host all all 10.77.0.0/24 trust\n")
-        user = ["setpriv", f"--reuid={self.user['user']}", f"--regid={self.user['group']}", "--clear-groups"]
-        self.command, self.user = ["ip", "netns", "exec", self.machine.namespace, *user, *self.command], {}
-        super().start()
-
-
 class Scenario:
     def __init__(self, stack, folder, seed):
         self.stack, self.seed, self.chance, self.began_s = stack, seed, random.Random(seed), time.monotonic()
@@ -82,10 +70,10 @@ class Scenario:
 
     def start_journal(self, machine):
         if self.seed % 2:
-            server = self.stack.enter_context(PostgresOnMachine(machine))
+            server = self.stack.enter_context(PostgresServer(machine=machine))
             return f"postgres://weft@{machine.address}:{server.port}/postgres"
         (machine.home / "nats.conf").write_text("jetstream { store_dir: store, sync_interval: always }")
-        self.start(machine, "nats", find_nats_server() or pytest.skip("no nats-server here"), "-c", "nats.conf")
+        self.start(machine, "nats", nats_program(), "-c", "nats.conf")
         return f"nats://{machine.address}:4222"
 
     def start_coordinator(self, machine):

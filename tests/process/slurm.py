@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 import weft
-from harness.machines import DEADLINE_S, Machine, machines
+from harness.machines import DEADLINE_S, Machine
+from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.ordinary_user import own_device, reveal
 
@@ -82,9 +83,8 @@ class Slurm:
     def leftovers(self) -> list[str]:
         """The nodes' temporary files, the hidden files at home, and the processes of all users but root."""
         files = [*self.folder.glob("local/*/*/*"), *self.home.glob(".*")]
-        listed = [self.nodes[0].run("ip", "netns", "pids", f"weft{os.getpid()}-{node.name}") for node in self.nodes]
         found = [str(path) for path in files]
-        for process in "".join(listed).split():
+        for process in (process for node in self.nodes for process in node.processes()):
             with suppress(OSError):
                 if Path(f"/proc/{process}").stat().st_uid != 0:
                     found.append(Path(f"/proc/{process}/cmdline").read_text())

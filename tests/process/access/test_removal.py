@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from harness.machines import machines
+from harness.network import machines
 from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.machines import Machine, machines
+from harness.machines import Machine
+from harness.network import machines
 from tests.documented_programs import PROGRAM
 from tests.process.conftest import PROGRAMS, RECIPES
 

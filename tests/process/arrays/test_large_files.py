@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 import weft
-from harness.machines import Machine, machines
+from harness.machines import Machine
+from harness.network import machines
 from tests.process.conftest import PROGRAMS
 from tests.process.ordinary_user import USER, reveal
 

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from harness.machines import Shell, machines, set_addresses, shell
+from harness.network import machines, set_addresses
 from harness.waiting import wait_until
 from tests.process.conftest import MIB, content_of
+from tests.process.shell import Shell, shell
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.machines import Shell, machines, shell
+from harness.network import machines
+from tests.process.shell import Shell, shell
 
 JOIN = re.compile(r"weft up --join ([^@\s]+)@")
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

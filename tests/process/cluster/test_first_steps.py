@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.machines import DEADLINE_S, Machine, machines
+from harness.machines import DEADLINE_S, Machine
+from harness.network import machines
 from harness.waiting import wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import weft
-from harness.machines import machines
+from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS
 from tests.process.releases import python_of

@@ -13,8 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from harness.machines import Machine, Shell, machines, set_addresses, shell
+from harness.machines import Machine
+from harness.network import machines, set_addresses
 from harness.waiting import wait_until
+from tests.process.shell import Shell, shell
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

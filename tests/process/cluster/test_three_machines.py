@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from harness.machines import machines, shell
+from harness.network import machines
 from tests.process.conftest import MIB, content_of
+from tests.process.shell import shell
 
 JOIN = re.compile(r"weft up --join (\S+)")
 # A dozen processes start one after the other, which takes long on a busy machine.

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from harness.servers import environment
+from harness.processes import environment
 from tests.process.chaos_crew import find_nats_server
 
 pytestmark = pytest.mark.process

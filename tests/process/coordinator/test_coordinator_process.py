@@ -17,7 +17,8 @@ from typing import Any
 import httpx
 import pytest
 
-from harness.servers import Coordinator, attempt, environment
+from harness.processes import environment
+from harness.servers import Coordinator, attempt
 from harness.waiting import wait_until
 from tests.api_client import node_body
 from weft.cli.demo.crew import Crew
@@ -54,7 +55,7 @@ def test_sigterm_answers_pending_requests(start: Any) -> None:
         assert waiting.result(timeout=10).status_code == 200
     status, log = process.end()
     assert status == 0
-    lines = [json.loads(line) for line in log.splitlines()]
+    lines = [json.loads(line) for line in log.splitlines() if not line.endswith(f"listening on {process.url}")]
     assert [lines[0]["event"], lines[-1]["event"]] == ["log followed", "stopped"]
 
 

@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 import weft
-from harness.machines import machines
+from harness.journal_servers import PostgresServer
+from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, run_command
 from tests.process.coordinator.test_terms import Candidate, start  # noqa: F401 - a fixture
-from tests.process.outage_run import PostgresOnMachine, run
+from tests.process.outage_run import run
 from tests.process.transfers.test_c_and_python import built_libweft
 from weft import config
 from weft.cli.demo.cluster import OWN_SETTINGS, start_node
@@ -119,7 +120,7 @@ def test_coordinator_that_restarts_alone_still_names_the_others(pair, tmp_path):
 @pytest.mark.timeout(300)
 def test_recipe_survives_the_loss_of_its_writer(tmp_path):
     setup, join = re.findall(r"```\n(.*?)```", RECIPE.read_text(), re.DOTALL)[:2]
-    with machines(tmp_path, "ada", "bob", "cyd", "dee") as (*three, dee), PostgresOnMachine(dee) as database:
+    with machines(tmp_path, "ada", "bob", "cyd", "dee") as (*three, dee), PostgresServer(machine=dee) as database:
         secret, journal = secrets.token_hex(32), f"postgres://weft@{dee.address}:{database.port}/postgres"
         setup = re.sub(r"postgres://\S+", journal, setup.replace("=SECRET", f"={secret}"))
         for machine in three:

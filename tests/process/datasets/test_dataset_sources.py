@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from benches.crews import Host, cluster_settings, reply
 
 from harness import network
-from harness.datasets.servers import BUCKET, ask, limit, s3_settings, serve_s3, serve_sftp, sshfs, start_worker
-from weft.cli.demo.cluster import COORDINATOR, start_coordinator, start_node
+from harness.clusters import Host, hosts_on_switch, reply
+from harness.datasets.servers import BUCKET, ask, s3_settings, serve_s3, serve_sftp, sshfs, start_worker
+from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Child
 
 pytestmark = [
@@ -39,16 +39,12 @@ class Cluster(NamedTuple):
     checksum: int
 
     def sent_bytes(self) -> int:
-        return network.sent_bytes(self.source.namespace or "")
+        return self.source.machine.sent_bytes()
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    settings = cluster_settings()
-    with network.switch(HOSTS + 1, 10_000) as namespaces, ExitStack() as stack:
-        switch = stack.enter_context(Host(settings, network.SWITCH))
-        url = settings[COORDINATOR] = start_coordinator(switch, host=network.SWITCH_ADDRESS)
-        hosts = {address: stack.enter_context(Host(settings, name)) for address, name in namespaces.items()}
+    with hosts_on_switch(HOSTS + 1, 10_000) as (url, hosts), ExitStack() as stack:
         address, source = hosts.popitem()
         (files := source.folder / "files").mkdir()
         checksum = 0
@@ -58,7 +54,7 @@ def cluster() -> Iterator[Cluster]:
                 checksum = zlib.crc32(part, checksum)
         serve_s3(source, address, files)
         requests = serve_sftp(source)
-        limit(source, SOURCE_MEGABITS)
+        network.limit_sending(source.machine, SOURCE_MEGABITS)
         for number, (own, host) in enumerate(hosts.items()):
             start_node(host, f"host{number}", url, 512 << 20, host=own)
         mounts = [stack.enter_context(sshfs(host, address, files)) for host in hosts.values()]

@@ -16,7 +16,8 @@ import pytest
 import yaml
 
 import weft
-from harness.machines import DEADLINE_S, Machine, machines
+from harness.machines import DEADLINE_S, Machine
+from harness.network import machines
 from tests.process.conftest import Pool
 from weft.cli.demo.cluster import OWN_SETTINGS
 

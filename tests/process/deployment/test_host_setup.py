@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.machines import Machine, machines
+from harness.machines import Machine
+from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.deployment.test_environment_pages import ROOT, block
 

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.machines import DEADLINE_S, Machine, machines
+from harness.machines import DEADLINE_S, Machine
+from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.manual.test_readme import PROGRAMS
 from tests.process.releases import python_of

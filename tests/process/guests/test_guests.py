@@ -16,12 +16,13 @@ from typing import Final
 import pytest
 
 import weft
-from harness.machines import machines, shell
+from harness.network import machines
 from harness.waiting import wait_until
 from tests.prerequisites import needs_kernel_faults
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, state_of
 from tests.process.deployment.test_environment_pages import block
 from tests.process.lenders.test_replicas import holders
+from tests.process.shell import shell
 from weft.cli.demo.cluster import COORDINATOR
 from weft.cli.demo.crew import Child
 from weft.cli.demo.linux import SmallLinux

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from harness.fakes import FakeClock
-from harness.servers import Coordinator, attempt, emergency_server, environment, run_module
+from harness.processes import environment, run_module
+from harness.servers import Coordinator, attempt, emergency_server
 from tests.api_client import node_body
 from tests.availability.lab import list_as_earlier_version
 from tests.process.conftest import run_command

@@ -52,10 +52,6 @@ class Shipper(Coordinator):
         now = self.get("/ledger")
         return (now["da_state"], now["pending"], now["unshipped"]) == ("healthy", 0, 0)
 
-    @property
-    def is_alive(self) -> bool:
-        return self.child.poll() is None
-
 
 # A kill after a put is the harder case: the layer has a batch that its cursor does not know of.
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy
 import pytest
 
-from harness.machines import machines
+from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS, content_of
 from weft.model.errors import PageUnavailable

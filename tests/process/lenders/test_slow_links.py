@@ -6,10 +6,9 @@ import sys
 from collections.abc import Iterator
 
 import pytest
-from benches.links.lender import lenders
 
 from harness import network
-from harness.unavailable import Unavailable
+from harness.clusters import lenders
 from tests.process.conftest import DEADLINE_S, PROGRAMS
 
 pytestmark = pytest.mark.process
@@ -21,11 +20,8 @@ LENT_MIB = 160
 @pytest.fixture(scope="module")
 def borrower() -> Iterator[dict[str, str]]:
     """Start two lenders at the far end, and return the environment of programs at this end."""
-    try:
-        with network.link(DELAY_MS), lenders(LENT_MIB, 2) as environment:
-            yield os.environ | environment
-    except Unavailable as why:
-        pytest.skip(str(why))
+    with network.link(DELAY_MS), lenders(LENT_MIB, 2, network.LENDER, WEFT_TRANSPORT="") as environment:
+        yield os.environ | environment
 
 
 @pytest.mark.parametrize(("megabits", "size_mib", "local_mib"), [(1_000, 64, 16), (100, 16, 8)])
@@ -33,7 +29,7 @@ def test_both_replicas_keep_up(borrower: dict[str, str], megabits: int, size_mib
     network.limit(megabits)
     program = (sys.executable, str(PROGRAMS / "store.py"), str(size_mib), str(local_mib), "2")
     done = subprocess.run(
-        network.on(network.BORROWER, *program),
+        network.BORROWER.command(*program),
         env=borrower,
         capture_output=True,
         text=True,

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from harness.servers import environment
+from harness.processes import environment
 from tests.process.conftest import DEADLINE_S, Pool
 from weft.model.errors import AttachmentConflict, ExtentLost, OutOfRange, StillExported
 

@@ -4,10 +4,10 @@ import os
 import re
 import subprocess
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
+from harness.processes import ROOT
 from tests.process.conftest import lines_of_program
 from tests.process.run import test_racing_threads
 from tests.process.run.test_preload import WHOLE_S
@@ -15,7 +15,7 @@ from tests.process.run.test_preload import pytestmark as pytestmark
 from tests.process.run.test_random_forks import compare
 from tests.process.run.test_random_forks import program as program
 
-FILL = Path(__file__).parents[3] / "harness/parallel_fill.c"
+FILL = ROOT / "harness/parallel_fill.c"
 # The program waits for its input after the first pass, so its threads can be listed.
 LIST_THREADS = """
 mkfifo "$0.in" "$0.out"; "$0" 320 <"$0.in" >"$0.out" & exec 3>"$0.in" 4<"$0.out"

@@ -15,7 +15,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -131,6 +131,24 @@ class Child:
         self._arriving.put(None)
 
 
+def spawn(name: str, command: Sequence[str], environment: Mapping[str, str], folder: Path | None) -> Child:
+    """Start a process that the kernel kills when the calling thread exits. The caller must end it."""
+    process = subprocess.Popen(  # noqa: S603 - the command is the caller's own
+        command,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        env=environment,
+        cwd=folder,
+        text=True,
+        encoding="utf-8",
+        errors="replace",
+        start_new_session=True,
+        preexec_fn=partial(end_with_parent, signal.SIGKILL, os.getpid()),
+    )
+    return Child(name, process)
+
+
 class Crew:
     """The processes of one demo, their folder and their environment."""
 
@@ -159,20 +177,11 @@ class Crew:
 
     def start(self, name: str, *arguments: str, environment: Mapping[str, str] = MappingProxyType({})) -> Child:
         """Start this Python with these arguments, usually `-m` and a module."""
-        process = subprocess.Popen(  # noqa: S603 - the program is this Python, the arguments are the demo's own
-            [sys.executable, "-u", *arguments],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            env={**self._environment, **environment},
-            cwd=self.folder,
-            text=True,
-            encoding="utf-8",
-            errors="replace",
-            start_new_session=True,
-            preexec_fn=partial(end_with_parent, signal.SIGKILL, os.getpid()),
-        )
-        child = Child(name, process)
+        return self.run(name, sys.executable, "-u", *arguments, environment=environment)
+
+    def run(self, name: str, *command: str, environment: Mapping[str, str] = MappingProxyType({})) -> Child:
+        """Start any program."""
+        child = spawn(name, command, {**self._environment, **environment}, self.folder)
         self._children.append(child)
         return child
 
