@@ -13,10 +13,10 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
+from tests.chaos.rotation import run
 from tests.process.conftest import DEADLINE_S, PROGRAMS, stop
 from tests.process.coordinator.test_failover import PAGER_IN_C
 from tests.process.releases import python_of
-from tests.process.rotation_run import run
 from tests.process.transfers.test_c_and_python import built_libweft
 from weft import config
 from weft.dataplane.encryption import coordinator_authority

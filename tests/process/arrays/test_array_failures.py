@@ -15,8 +15,8 @@ from msgspec import structs
 
 import weft
 from harness.waiting import wait_until
+from tests.chaos import array as array_run
 from tests.prerequisites import needs_namespaces
-from tests.process import array_run
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, stop, stopped
 from tests.process.ordinary_user import as_ordinary_user
 from tests.process.programs.one_replica import read_avoiding

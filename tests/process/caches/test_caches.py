@@ -16,7 +16,7 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
-from tests.process import cache_run
+from tests.chaos import cache as cache_run
 from tests.process.conftest import MIB, RECIPES, Pool, content_of, stopped
 from weft.cli.demo.cluster import COORDINATOR
 from weft.errors import BadArgument, CacheNotFound, InvalidField

@@ -12,9 +12,9 @@ import weft
 from harness.journal_servers import PostgresServer
 from harness.network import machines
 from harness.waiting import wait_until
+from tests.chaos.outage import run
 from tests.process.conftest import DEADLINE_S, run_command
 from tests.process.coordinator.test_terms import Candidate, start  # noqa: F401 - a fixture
-from tests.process.outage_run import run
 from tests.process.transfers.test_c_and_python import built_libweft
 from weft import config
 from weft.cli.demo.cluster import OWN_SETTINGS, start_node

@@ -1,8 +1,8 @@
-"""A region holds what a copy in ordinary memory holds; `python -m tests.process.shadow_run` is the long form."""
+"""A region holds what a copy in ordinary memory holds; `python -m tests.chaos.paging` is the long form."""
 
 import pytest
 
-from tests.process.shadow_run import compare
+from tests.chaos.paging import compare
 
 pytestmark = pytest.mark.process
 

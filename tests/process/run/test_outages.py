@@ -1,5 +1,5 @@
 """A job waits for memory that is unreachable, within its limit. Stopped processes stand for the network here, and
-`tests/process/outage_run.py` cuts a real one.
+`tests/chaos/outage.py` cuts a real one.
 """
 
 import pickle

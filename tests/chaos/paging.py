@@ -1,4 +1,4 @@
-"""Compares a region with a copy in ordinary memory: `python -m tests.process.shadow_run`.
+"""Compares a region with a copy in ordinary memory: `python -m tests.chaos.paging`.
 
 `programs/shadow.py` works on a region at an eighth of its size while lenders are killed, restarted and drained. Every
 word must be right, whatever else the program does with the memory. With `--unchanged`, `programs/churn.c` does the like

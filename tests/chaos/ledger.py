@@ -1,4 +1,4 @@
-"""Chaos test: `python -m tests.process.chaos`. Kills and restarts real processes at random while clients write.
+"""Chaos test: `python -m tests.chaos.ledger`. Kills and restarts real processes at random while clients write.
 
 It runs two coordinators, three NATS servers, four validators, an emergency server and the test double of a Celestia
 node. Clients record their requests and the answers. When the time is over, all processes are started, and the whole log
@@ -25,8 +25,8 @@ import urllib.request
 from pathlib import Path
 from typing import Any, Final
 
-from tests.process.chaos_crew import Child, Crew, find_nats_server
-from tests.process.history import History, batches_of, by_position
+from tests.chaos.history import History, batches_of, by_position
+from tests.chaos.ledger_cluster import Child, Crew, find_nats_server
 from weft.availability.layers_from_settings import open_layers
 from weft.config import read_coordinator_settings, read_layer_settings
 from weft.coordinator.writer.writer import REPLAY_BATCHES_MAX
@@ -203,9 +203,7 @@ def _post(url: str, body: bytes, request_id: str) -> int | None:
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the test once; the exit status says whether it passed."""
-    parser = argparse.ArgumentParser(
-        prog="tests.process.chaos", description="Processes are killed while clients write."
-    )
+    parser = argparse.ArgumentParser(prog="tests.chaos.ledger", description="Processes are killed while clients write.")
     parser.add_argument("--seed", type=int, help="who is killed when; drawn when there is none")
     parser.add_argument("--seconds", type=float, default=SECONDS, help=f"how long they are killed ({SECONDS:.0f})")
     flags = parser.parse_args(arguments)
@@ -226,7 +224,7 @@ def main(arguments: list[str] | None = None) -> int:
         return 0
     for line in wrong[:20]:
         print(f"WRONG: {line}")
-    print(f"all output is in {directory}; to rerun: python -m tests.process.chaos --seed {seed}")
+    print(f"all output is in {directory}; to rerun: python -m tests.chaos.ledger --seed {seed}")
     return 1
 
 

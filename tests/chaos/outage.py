@@ -4,7 +4,7 @@ In an order that the seed picks, each coordinator's host is killed while it is t
 network fails, and every lender is restarted. Every machine is told of one coordinator only. The seed also picks the
 journal, the replicas and the job's mode. It needs root, and runs in network namespaces.
 
-    python -m tests.process.outage_run [--seed 7] [--seeds 10] [--outage 120]
+    python -m tests.chaos.outage [--seed 7] [--seeds 10] [--outage 120]
 """
 
 import argparse

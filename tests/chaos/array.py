@@ -1,6 +1,6 @@
 """Eight processes on three machines write interleaved columns of one array with two replicas, under random faults.
 
-    python -m tests.process.array_run --seconds 120 --seed 7
+    python -m tests.chaos.array --seconds 120 --seed 7
 
 Lenders are killed, stopped and drained, and writers are killed. Every acknowledged write must be on both replicas.
 """

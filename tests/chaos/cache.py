@@ -3,7 +3,7 @@
 Threads put, get and drop blocks of many sizes, more than fit. Meanwhile lenders are stopped, killed and started again,
 regions take their memory, and the cache changes its size. `make chaos` goes on for a million evictions:
 
-    python -m tests.process.cache_run [--evictions COUNT] [--seed SEED]
+    python -m tests.chaos.cache [--evictions COUNT] [--seed SEED]
 """
 
 import argparse

@@ -3,7 +3,7 @@
 The victims take turns, so four rotations kill each of them in each phase: the command, the writer, a follower, and the
 node of the programs' machine. These programs have no replicas, so access/test_rotation.py kills the lender.
 
-    python -m tests.process.rotation_run [--seed 7] [--rotations 4]
+    python -m tests.chaos.rotation [--seed 7] [--rotations 4]
 """
 
 import argparse
@@ -13,7 +13,7 @@ import time
 import pytest
 
 from harness.waiting import wait_until
-from tests.process.outage_run import DEADLINE_S, Scenario, staged
+from tests.chaos.outage import DEADLINE_S, Scenario, staged
 from weft import config
 from weft.model.grant import http_token
 from weft.model.keyring import Phase, serial_of

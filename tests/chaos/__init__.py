@@ -1,0 +1,1 @@
+"""Chaos runs: real processes under random faults. See `__main__.py`."""
