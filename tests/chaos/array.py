@@ -1,76 +1,59 @@
-"""Eight processes on three machines write interleaved columns of one array with two replicas, under random faults.
+"""The workload `array`: eight processes on three machines write interleaved columns of one array with two replicas.
 
-    python -m tests.chaos.array --seconds 120 --seed 7
-
-Lenders are killed, stopped and drained, and writers are killed. Every acknowledged write must be on both replicas.
+Lenders are killed, stopped and drained, and each time a writer is killed too. Every acknowledged write must be on both
+replicas. It needs root.
 """
 
-import argparse
-import itertools
 import json
-import random
 import secrets
 import signal
-import subprocess
 import sys
-import tempfile
-import time
-from collections import Counter
-from contextlib import ExitStack
-from pathlib import Path
 
-from harness.machines import Machine
 from harness.network import machines
+from harness.processes import Service
 from harness.waiting import wait_until
+from tests.chaos.workload import Workload
 from tests.process.conftest import PROGRAMS
 
 WRITERS, BLOCK_ROWS, BLOCKS = 8, 1_000, 1_200
 """37 MiB of int32. Every page has bytes of all writers, and blocks do not end with pages."""
 LENDERS = ("a", "b", "c", "d")
-FAULTS = ("kill a lender", "drain a lender", "stop a lender")
 _PORT = 8080
 _REPAIR_S = 120
 
 
-class ArrayRun:
-    """A cluster whose coordinator is on the first machine, with its writers."""
+class ArrayWriters(Workload):
+    FAULTS = ("kill-lender", "drain-lender", "stop-lender")
 
-    def __init__(self, hosts: list[Machine], folder: Path, seed: int, stack: ExitStack) -> None:
-        self.hosts, self.stack, self.chance = hosts, stack, random.Random(seed)
-        self.url = f"http://{hosts[0].address}:{_PORT}"
-        self.python = (
-            "env",
-            f"WEFT_SECRET={secrets.token_hex(32)}",
-            f"WEFT_COORDINATOR={self.url}",
-            sys.executable,
-            "-u",
+    def start(self) -> None:
+        self.hosts = self.stack.enter_context(machines(self.folder, "ada", "bob", "cyd"))
+        settings = f"WEFT_SECRET={secrets.token_hex(32)}", f"WEFT_COORDINATOR=http://{self.hosts[0].address}:{_PORT}"
+        self.python = ("env", *settings, sys.executable, "-u")
+        self.records = [self.folder / f"column-{column}" for column in range(WRITERS)]
+        self.serve(
+            0, "coordinator", "listening on", "-m", "weft.coordinator", "--host", "0.0.0.0", "--port", str(_PORT)
         )
-        self.logs = [folder / f"column-{column}" for column in range(WRITERS)]
-        self.counts: Counter[str] = Counter()
-        self.start(0, "listening on", "-m", "weft.coordinator", "--host", "0.0.0.0", "--port", str(_PORT))
         self.lenders = {name: self.start_lender(name) for name in LENDERS}
         shape = (BLOCKS * BLOCK_ROWS, WRITERS)
         self.run("-c", f"import weft; weft.connect().array('x', {shape}, 'i4', replicas=2)")
         self.writers = [self.start_writer(column) for column in range(WRITERS)]
 
-    def start(self, host: int, ready: str | None, *arguments: str) -> "subprocess.Popen[str]":
-        process = self.stack.enter_context(self.hosts[host % len(self.hosts)].start(*self.python, *arguments))
-        self.stack.callback(process.kill)
-        assert process.stdout is not None
-        assert ready is None or any(ready in line for line in process.stdout), f"{arguments} did not start"
-        return process
+    def serve(self, host: int, name: str, ready: str, *arguments: str) -> Service:
+        service = self.own(self.hosts[host % len(self.hosts)].service(name, *self.python, *arguments, ready=ready))
+        service.start()
+        return service
 
     def run(self, *arguments: str) -> str:
         return self.hosts[1].run(*self.python, *arguments)
 
-    def start_lender(self, name: str) -> "subprocess.Popen[str]":
+    def start_lender(self, name: str) -> Service:
         options = ("--name", name, "--lend", "96MiB", "--objects", name)
-        return self.start(LENDERS.index(name), "lending", "-m", "weft.agent", *options)
+        return self.serve(LENDERS.index(name), name, f"weft node {name} lending", "-m", "weft.agent", *options)
 
-    def start_writer(self, column: int) -> "subprocess.Popen[str]":
-        self.logs[column].touch()
-        arguments = ("x", str(column), str(BLOCK_ROWS), str(self.logs[column]))
-        return self.start(column, None, str(PROGRAMS / "column_writer.py"), *arguments)
+    def start_writer(self, column: int) -> Service:
+        self.records[column].touch()
+        arguments = ("x", str(column), str(BLOCK_ROWS), str(self.records[column]))
+        return self.serve(column, f"writer{column}", "", str(PROGRAMS / "column_writer.py"), *arguments)
 
     def extents(self) -> list[dict]:
         shown = json.loads(self.run("-m", "weft.cli", "region", "show", "x", "--json"))
@@ -89,71 +72,49 @@ class ArrayRun:
 
     def await_writes(self) -> None:
         """Return when every writer has had another assignment acknowledged."""
-        before = [log.stat().st_size for log in self.logs]
+        before = [log.stat().st_size for log in self.records]
 
         def have_written() -> bool:
             self.check_writers()
-            return all(log.stat().st_size > size + 64 for log, size in zip(self.logs, before, strict=True))
+            return all(log.stat().st_size > size + 64 for log, size in zip(self.records, before, strict=True))
 
         wait_until(have_written, deadline_s=_REPAIR_S)
 
     def check_writers(self) -> None:
-        assert [writer.poll() for writer in self.writers] == [None] * WRITERS, "a writer has failed"
+        for writer in self.writers:
+            assert writer.is_alive, f"{writer.name} has failed: {writer.end()[1][-1000:]}"
 
     def kill_writer(self) -> None:
-        column = self.chance.randrange(WRITERS)
         self.check_writers()
-        self.writers[column].kill()
-        self.writers[column].wait()
-        self.writers[column] = self.start_writer(column)
-        self.counts["kill a writer"] += 1
+        (writer := self.chance.choice(self.writers)).kill()
+        writer.start()
+        self.counts["kill-writer"] += 1
+
+    def is_done(self, elapsed_s: float) -> bool:
+        return elapsed_s >= self.sizes.seconds
 
     def inflict(self, fault: str) -> None:
         name = self.chance.choice(self.chance.choice(self.extents())["replicas"])["node_id"]
         self.await_writes()
-        if fault == "drain a lender":
+        if fault == "drain-lender":
             self.kill_writer()
             self.run("-m", "weft.cli", "node", "drain", name)
         else:
-            self.lenders[name].send_signal(signal.SIGKILL if fault == "kill a lender" else signal.SIGSTOP)
+            self.lenders[name].child.send_signal(signal.SIGKILL if fault == "kill-lender" else signal.SIGSTOP)
             self.kill_writer()
         self.await_replicas(without=name)
-        if fault == "drain a lender":
+        if fault == "drain-lender":
             self.run("-m", "weft.cli", "node", "resume", name)
-        elif fault == "kill a lender":
-            self.lenders[name] = self.start_lender(name)
+        elif fault == "kill-lender":
+            self.lenders[name].start()
         else:
-            self.lenders[name].send_signal(signal.SIGCONT)
-        self.counts[fault] += 1
+            self.lenders[name].child.send_signal(signal.SIGCONT)
 
-    def finish(self) -> None:
+    def check(self) -> None:
         self.await_writes()
         self.await_replicas()
         for writer in self.writers:
             writer.kill()
-            writer.wait()
-        checked = self.run(str(PROGRAMS / "check_columns.py"), "x", str(BLOCK_ROWS), *map(str, self.logs))
+        checked = self.run(str(PROGRAMS / "check_columns.py"), "x", str(BLOCK_ROWS), *map(str, self.records))
         assert checked == "right\n"
-        self.counts["acknowledged writes"] = sum(log.read_text().count("done") for log in self.logs)
-
-
-def run(folder: Path, seed: int, seconds: float, faults: tuple[str, ...] = FAULTS) -> Counter[str]:
-    """Inflict each fault once, and then in turn until the time is over. Returns what happened how often."""
-    with machines(folder, "ada", "bob", "cyd") as hosts, ExitStack() as stack:
-        cluster, ends_s = ArrayRun(hosts, folder, seed, stack), time.monotonic() + seconds
-        for number, fault in enumerate(itertools.cycle(faults)):
-            if number >= len(faults) and time.monotonic() > ends_s:
-                break
-            cluster.inflict(fault)
-        cluster.finish()
-        return cluster.counts
-
-
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=120)
-    parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
-    options = parser.parse_args()
-    print(f"seed {options.seed}", flush=True)
-    with tempfile.TemporaryDirectory() as temporary:
-        print(dict(run(Path(temporary), options.seed, options.seconds)))
+        self.counts["acknowledged writes"] = sum(log.read_text().count("done") for log in self.records)

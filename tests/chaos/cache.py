@@ -1,12 +1,9 @@
-"""A cache beside what it should hold: every read gives the right bytes or a miss, within its deadline.
+"""The workload `cache`: every read gives the right bytes or a miss, within its deadline.
 
 Threads put, get and drop blocks of many sizes, more than fit. Meanwhile lenders are stopped, killed and started again,
-regions take their memory, and the cache changes its size. `make chaos` goes on for a million evictions:
-
-    python -m tests.chaos.cache [--evictions COUNT] [--seed SEED]
+regions take their memory, and the cache changes its size.
 """
 
-import argparse
 import random
 import secrets
 import signal
@@ -17,9 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import weft
-from tests.process.conftest import MIB, Pool, content_of
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
-from weft.cli.demo.crew import Crew
+from harness.clusters import Cluster
+from tests.chaos.workload import Workload
+from tests.process.conftest import MIB, content_of
 from weft.model.errors import WeftError
 
 LEND_MIB = 16
@@ -54,59 +51,48 @@ def use(cache: weft.Cache, chance: random.Random, ending: threading.Event) -> Co
     return seen
 
 
-def disturb(pool: Pool, cache: weft.Cache, kind: str, name: str) -> None:
-    child = pool.nodes[name].child
-    if kind == "stop":
-        child.process.send_signal(signal.SIGSTOP)
-        time.sleep(0.3)
-        child.process.send_signal(signal.SIGCONT)
-    elif kind == "kill":
-        child.kill()
-        pool.lend(name, LEND_MIB, port=pool.nodes[name].port)
-    elif kind == "region":
-        with suppress(WeftError):
-            pool.cluster.region(f"taken-{secrets.token_hex(4)}", size=2 * LEND_MIB * MIB).wait_ready().delete()
-    else:
-        pool.cluster.cache(cache.name, size=(20 if name == "a" else 64) * MIB).close()
+class CacheUsers(Workload):
+    FAULTS = ("stop-lender", "kill-lender", "take-memory", "resize-cache")
 
+    def start(self) -> None:
+        self.cluster = self.stack.enter_context(Cluster({}, 3, LEND_MIB))
+        self.client = self.stack.enter_context(weft.connect(self.cluster.url, secret=self.cluster.secret))
+        self.cache, self.evicted_before, self.ending = self.client.cache("run"), Counter[str](), threading.Event()
+        threads = self.stack.enter_context(ThreadPoolExecutor(3))
+        self.stack.callback(self.ending.set)
+        self.users = [
+            threads.submit(use, self.cache, random.Random(self.chance.random()), self.ending) for _ in range(3)
+        ]
 
-def run(eviction_count: int, seed: int, pause_s: float) -> Counter[str]:
-    """Go on until every disturbance has happened, and lenders have evicted this many blocks."""
-    chance, secret, ending = random.Random(seed), secrets.token_hex(32), threading.Event()
-    with Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew:
-        url = start_coordinator(crew)
-        with weft.connect(url, secret=secret) as cluster, ThreadPoolExecutor(3) as threads:
-            pool = Pool(crew, url, secret, cluster)
-            for name in "abc":
-                pool.lend(name, LEND_MIB)
-            cache, seen, before = cluster.cache("run"), Counter[str](), Counter[str]()
-            users = [threads.submit(use, cache, random.Random(chance.random()), ending) for _ in range(3)]
-            kinds, ends_s = chance.sample(["stop", "kill", "region", "resize"], 4), time.monotonic() + DEADLINE_S
-            try:
-                while (seen["disturbances"] < len(kinds) or seen["evictions"] < eviction_count) and (
-                    time.monotonic() < ends_s and not any(user.done() for user in users)
-                ):
-                    time.sleep(pause_s)
-                    for name, counts in cache.stats().lenders.items():
-                        seen["evictions"] += max(0, counts.evictions - before[name])
-                        before[name] = counts.evictions
-                    kind, name = kinds[seen["disturbances"] % len(kinds)], chance.choice("abc")
-                    disturb(pool, cache, kind, name)
-                    seen["disturbances"] += 1
-                    before[name] *= kind != "kill"
-            finally:
-                ending.set()
-            results = [user.result() for user in users]
-    seen.update(hits=sum(one["hits"] for one in results), wrong=sum(one["wrong"] for one in results))
-    seen["longest_ms"] = max(one["longest_ms"] for one in results)
-    return seen
+    def is_done(self, elapsed_s: float) -> bool:
+        has_failed = elapsed_s > DEADLINE_S or any(user.done() for user in self.users)
+        return has_failed or self.counts["evictions"] >= self.sizes.evictions
 
+    def inflict(self, fault: str) -> None:
+        time.sleep(self.sizes.pause_s)
+        for name, counts in self.cache.stats().lenders.items():
+            self.counts["evictions"] += max(0, counts.evictions - self.evicted_before[name])
+            self.evicted_before[name] = counts.evictions
+        lender = self.chance.choice(list(self.cluster.nodes.values()))
+        if fault == "stop-lender":
+            lender.child.process.send_signal(signal.SIGSTOP)
+            time.sleep(0.3)
+            lender.child.process.send_signal(signal.SIGCONT)
+        elif fault == "kill-lender":
+            lender.child.kill()
+            self.cluster.lend(lender.name)
+            self.evicted_before[lender.name] = 0
+        elif fault == "take-memory":
+            with suppress(WeftError):
+                self.client.region(f"taken-{secrets.token_hex(4)}", size=2 * LEND_MIB * MIB).wait_ready().delete()
+        else:
+            self.client.cache(self.cache.name, size=self.chance.choice((20, 64, 64)) * MIB).close()
 
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--evictions", type=int, default=1_000_000)
-    parser.add_argument("--seed", type=int, default=secrets.randbelow(1_000_000))
-    options = parser.parse_args()
-    result = run(options.evictions, options.seed, pause_s=2.0)
-    print(f"seed {options.seed}: {dict(result)}")
-    raise SystemExit(result["wrong"] > 0 or result["evictions"] < options.evictions)
+    def check(self) -> None:
+        self.ending.set()
+        seen = [user.result(DEADLINE_S) for user in self.users]
+        hits, wrong = (sum(one[name] for one in seen) for name in ("hits", "wrong"))
+        assert wrong == 0, f"{wrong:,} of {hits:,} hits had wrong bytes"
+        assert hits > 0, "no read was a hit: this proves nothing"
+        assert self.counts["evictions"] >= self.sizes.evictions, "the lenders did not evict enough blocks in time"
+        self.say(f"{hits:,} hits, none wrong; longest call {max(one['longest_ms'] for one in seen):,} ms")

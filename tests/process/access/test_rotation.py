@@ -13,7 +13,9 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
-from tests.chaos.rotation import run
+from tests.chaos.driver import run
+from tests.chaos.rotation import Rotation
+from tests.chaos.workload import Sizes
 from tests.process.conftest import DEADLINE_S, PROGRAMS, stop
 from tests.process.coordinator.test_failover import PAGER_IN_C
 from tests.process.releases import python_of
@@ -242,4 +244,4 @@ def test_member_of_an_earlier_version_is_named_and_nothing_changes(site, earlier
 @pytest.mark.timeout(600)
 def test_rotation_with_three_coordinators_survives_kills():
     """The short form of `make chaos`."""
-    run(seed=1, rotations=1)
+    run(Rotation, 1, Sizes(rotations=1))

@@ -7,7 +7,6 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -15,7 +14,9 @@ from msgspec import structs
 
 import weft
 from harness.waiting import wait_until
-from tests.chaos import array as array_run
+from tests.chaos.array import WRITERS, ArrayWriters
+from tests.chaos.driver import run
+from tests.chaos.workload import Sizes
 from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, stop, stopped
 from tests.process.ordinary_user import as_ordinary_user
@@ -39,10 +40,10 @@ def filled(pool: Pool, replicas: int) -> weft.Array:
 
 
 @pytest.mark.timeout(400)
-def test_acknowledged_writes_survive_kills_and_drains(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_kills_and_drains() -> None:
     """`make chaos` has the long form."""
-    counts = array_run.run(tmp_path, 1, 0, ("kill a lender", "drain a lender"))
-    assert counts["acknowledged writes"] > 3 * array_run.WRITERS
+    counts = run(ArrayWriters, 1, Sizes(seconds=0), ("kill-lender", "drain-lender"))
+    assert counts["acknowledged writes"] > 3 * WRITERS
 
 
 def test_lost_memory_raises_and_the_rest_stays_usable(pool: Pool) -> None:

@@ -16,7 +16,9 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
-from tests.chaos import cache as cache_run
+from tests.chaos.cache import CacheUsers
+from tests.chaos.driver import run
+from tests.chaos.workload import Sizes
 from tests.process.conftest import MIB, RECIPES, Pool, content_of, stopped
 from weft.cli.demo.cluster import COORDINATOR
 from weft.errors import BadArgument, CacheNotFound, InvalidField
@@ -219,5 +221,4 @@ def test_program_of_recipe_runs_twice(pool: Pool, cache: weft.Cache) -> None:
 
 
 def test_disturbed_cache_gives_right_bytes_or_a_miss() -> None:
-    seen = cache_run.run(eviction_count=5_000, seed=1, pause_s=0.3)
-    assert (seen["wrong"], seen["hits"] > 0, seen["evictions"] >= 5_000) == (0, True, True), seen
+    run(CacheUsers, 1, Sizes(evictions=5_000, pause_s=0.3))

@@ -12,7 +12,9 @@ import weft
 from harness.journal_servers import PostgresServer
 from harness.network import machines
 from harness.waiting import wait_until
-from tests.chaos.outage import run
+from tests.chaos.driver import run
+from tests.chaos.outage import Outage
+from tests.chaos.workload import Sizes
 from tests.process.conftest import DEADLINE_S, run_command
 from tests.process.coordinator.test_terms import Candidate, start  # noqa: F401 - a fixture
 from tests.process.transfers.test_c_and_python import built_libweft
@@ -139,4 +141,4 @@ def test_recipe_survives_the_loss_of_its_writer(tmp_path):
 @pytest.mark.timeout(600)
 def test_programs_survive_a_failover_an_outage_and_restarts():
     """The short form of `make chaos`."""
-    run(seed=1, outage_s=15, kills=1)
+    run(Outage, 1, Sizes(outage_s=15), ("kill-host-silently", "cut-network", "restart-lender"))
