@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benches.far.suite import PEAK_MIB, TRIES_MAX, Environment
-from benches.far.swap_path import show_page_times
+from benches.jobs.page_times import show_page_times
 from benches.rounds import OUT, Row, figure
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
 from harness.clusters import lenders
@@ -52,7 +52,7 @@ SMALLER = int(os.environ.get("WEFT_BENCH_SMALLER", "1"))
 """Divides the data of the programs, for a slow machine. Scripts read the variable themselves."""
 LINES = 2_000_000 // SMALLER
 
-SOURCES = Path(__file__).parent / "programs"
+SOURCES = Path(__file__).parents[1] / "jobs/programs"
 PROGRAMS = {
     "sort": "LC_ALL=C sort --buffer-size=200M lines",
     "sqlite in memory": f"{sys.executable} {SOURCES}/tables.py",
