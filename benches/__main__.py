@@ -28,9 +28,10 @@ from benches import (
     unpack,
 )
 from benches.arrays import suite as arrays
-from benches.far import compressed, orders, unchanged
+from benches.far import orders
 from benches.far import suite as far
 from benches.hosts import suite as hosts
+from benches.jobs import suites as small_jobs
 from benches.links import suite as links
 from benches.rounds import ROUNDS, Row, busy_process, end_run, floor_program, heading, in_turn, weft_program
 from benches.threads import suite as threads
@@ -112,8 +113,8 @@ SUITES = {
     "owner": owner.run,
     "unpack": unpack.run,
     "far": far.run,
-    "programs": unchanged.run,
-    "compressed": compressed.run,
+    "programs": small_jobs.programs,
+    "compressed": small_jobs.compressed,
     "orders": orders.run,
     "links": links.run,
     "arrays": arrays.run,

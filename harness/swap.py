@@ -8,6 +8,7 @@ from pathlib import Path
 
 from harness.interrupts import uninterrupted
 from harness.unavailable import Unavailable
+from weft.cli.run.swap import find_swap_obstacle
 
 _ZRAM = Path("/sys/class/zram-control")
 _ZSWAP = Path("/sys/module/zswap/parameters")
@@ -85,6 +86,17 @@ def zswap(group: Path, pool_bytes: int) -> Iterator[None]:
         with uninterrupted():
             for name, value in before.items():
                 (_ZSWAP / name).write_text(value)
+
+
+def require_weft_swap() -> None:
+    """Raises Unavailable if `weft run --swap` cannot work here."""
+    if (obstacle := find_swap_obstacle()) is not None:
+        raise Unavailable(obstacle)
+
+
+def zram_used_bytes(area: Path) -> int:
+    """The memory that a zram device takes: `mem_used_total` of its `mm_stat`."""
+    return int(Path("/sys/block", area.name, "mm_stat").read_text().split()[2])
 
 
 def zswap_pool_bytes() -> int:

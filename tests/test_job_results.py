@@ -7,7 +7,8 @@ import pytest
 from benches.jobs.catalogue import ANALYTICS
 from benches.jobs.costs import cost_lines
 from benches.jobs.results import OVER_BUDGET, WRONG_OUTPUT, Result, mean_lines
-from benches.jobs.sampled_run import KILLED, TIMED_OUT, Launch, Outcome, run_sampled
+from benches.jobs.sampled_run import KILLED, TIMED_OUT, Launch, Outcome, run_sampled, timed
+from benches.jobs.suites import rows_of
 
 MIB = 1 << 20
 
@@ -59,6 +60,25 @@ def test_overhead_counts_lenders_and_omits_the_ordinary_run():
     results = [Result(job, "link", 50, MIB, runs(10, 0), runs(12, 1), baseline=runs(15, 5)) for job in ANALYTICS]
     *_, last, total = map(str.split, cost_lines(results))
     assert (last[3:8], last[-2:], total[-1]) == (["10.0", "12.0", "1.0", "2.5", "4.0"], ["0.80", "0.30"], "0.30")
+
+
+def test_suite_compares_modes_only_with_a_floor_that_finished() -> None:
+    results = [result(mode, job=job) for job in ("sort", "noise") for mode in ("ordinary", "loopback")]
+    results += [result("zram", job="sort"), result("zram", job="noise", failure=KILLED)]
+    rows = rows_of(results, "zram", {"sort": "≤ 0.33", "noise": ""})
+    assert [(row.name, row.kept) for row in rows] == [("sort, 50%, loopback", False)]
+
+
+@pytest.mark.parametrize("failed", [result("zram", digest="other"), result("loopback-swap", failure=KILLED)])
+def test_suite_stops_at_a_defect(failed: Result) -> None:
+    with pytest.raises(SystemExit, match=failed.remarks[0]):
+        rows_of([failed], "zram", {})
+
+
+@pytest.mark.process
+def test_time_of_a_small_job_excludes_its_supervisor(tmp_path: Path) -> None:
+    outcome = run_sampled(timed(["true"]), tmp_path, Launch(["env"]), timeout_s=60)
+    assert (outcome.failure, outcome.messages) == ("", f"the job took {outcome.seconds:.3f} s\n")
 
 
 @pytest.mark.process

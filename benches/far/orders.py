@@ -11,16 +11,11 @@ import sys
 import tempfile
 from pathlib import Path
 
-from benches.far.unchanged import SOURCES, prepare
+from benches.jobs.catalogue import prepare
 from benches.rounds import Row
 
 PLUGIN = Path(__file__).with_name("touched_pages.c")
-PROGRAMS = {
-    "sort": ["sort", "--parallel=1", "--buffer-size=200M", "lines"],
-    "c, 2 threads": ["./hashes"],
-    "sqlite in memory": [sys.executable, str(SOURCES / "tables.py")],
-    "python objects": [sys.executable, str(SOURCES / "objects.py")],
-}
+JOBS = ("sort", "hashes", "tables", "objects")
 RECORD_S_MAX = 300
 
 
@@ -34,14 +29,16 @@ def run() -> list[Row]:
     print(flush=True)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        prepare(folder)
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", str(PLUGIN), "-o", "touched.so"], cwd=folder, check=True)
         example = [cargo, "run", "--quiet", "--release", "--package"]
         replay = [*example, "weft-paging", "--example", "replay_pages", "--"]
         replay_job = [*example, "weft-run-policy", "--example", "replay_job", "--"]
         subprocess.run(replay_job, check=True)
         pages = folder / "pages"
-        for program, command in PROGRAMS.items():
+        for program in JOBS:
+            command = prepare(program, folder, sys.executable, 1.0)
+            if program == "sort":  # qemu does not follow `env` into it, and one thread gives a repeatable trace.
+                command = [*command[command.index("sort") :], "--parallel=1"]
             binary = shutil.which(command[0]) or command[0]
             subprocess.run(
                 [qemu, "-plugin", f"./touched.so,pages={pages}", binary, *command[1:]],

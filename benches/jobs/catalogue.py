@@ -13,6 +13,10 @@ ANALYTICS = ("lightgbm", "sklearn", "duckdb", "pandas", "polars")
 JOBS = (*ANALYTICS, "faiss", "minimap2", "fill-scan")
 OTHER_JOBS = ("mclapply", "samtools", "ipykernel")
 """These run only if they are selected."""
+SMALL_JOBS = ("sort", "tables", "objects", "redis", "frames", "hashes", "noise", "walk")
+"""The jobs of `suites.py`, with about 100 MiB each. Their times exclude the start and exit of `weft run`."""
+STATIC_JOBS = ("walk",)
+"""No library can be loaded into these."""
 
 _SOURCES = Path(__file__).absolute().parent / "programs"
 _PREPARE_S = 300
@@ -20,6 +24,8 @@ _PREPARE_S = 300
 
 def prepare(job: str, folder: Path, python: str, scale: float) -> list[str]:
     """Create in `folder` what a job needs, and return its command. Raises Unavailable."""
+    if job in SMALL_JOBS:
+        return _prepare_small(job, folder, python, scale)
     if job == "fill-scan":
         _step(folder, "cc", "-O2", "-Wall", "-Werror", str(_SOURCES / "fill_scan.c"), "-o", "fill_scan")
         return ["./fill_scan", str(scale)]
@@ -38,6 +44,26 @@ def prepare(job: str, folder: Path, python: str, scale: float) -> list[str]:
     # This also brings the package's files into the page cache before the first timed run.
     _step(folder, python, "-c", f"import {job}")
     return [python, str(_SOURCES / f"{job}_job.py"), str(scale)]
+
+
+def _prepare_small(job: str, folder: Path, python: str, scale: float) -> list[str]:
+    percent = str(max(1, round(100 * scale)))
+    if job == "sort":
+        with (folder / "lines").open("w") as file:
+            file.writelines(f"{line * 2_654_435_761 % 2**32:08x} {line}\n" for line in range(int(2_000_000 * scale)))
+        return ["env", "LC_ALL=C", "sort", "--buffer-size=200M", "lines"]
+    if job == "redis":
+        _step(folder, "redis-benchmark", "--version")
+        return ["sh", str(_SOURCES / "server.sh"), percent]
+    if job in ("hashes", "noise"):
+        _step(folder, "cc", "-O2", "-pthread", f"-DPERCENT={percent}", str(_SOURCES / f"{job}.c"), "-o", job)
+        return [f"./{job}"]
+    if job == "walk":
+        _step(folder, "go", "build", "-o", job, str(_SOURCES / "walk.go"))
+        return [f"./{job}"]
+    if job == "frames":
+        _step(folder, python, "-c", "import pandas")
+    return [python, str(_SOURCES / f"{job}.py"), str(scale)]
 
 
 def _step(folder: Path, *command: str) -> None:

@@ -10,7 +10,7 @@ from benches.jobs.sampled_run import Launch
 from harness import network
 from harness.cgroups import charged_for, control_group, limit_file, throttled_disk
 from harness.clusters import lenders
-from harness.swap import file_area, swapped_to, zswap, zswap_pool_bytes
+from harness.swap import file_area, require_weft_swap, swapped_to, zram_area, zram_used_bytes, zswap, zswap_pool_bytes
 from weft.model.constants import MIB
 
 _ROUND_TRIP_MS = 0.5
@@ -41,9 +41,9 @@ class Setup:
         """Enough for all of the job's memory, which an allocator other than its own may use less densely."""
         return self.peak_bytes * 3 // 2 // MIB + 64
 
-    def supervisor(self, remote: str) -> list[str]:
+    def supervisor(self, remote: str, way: str = "--library") -> list[str]:
         sizes = ("--local", str(self.local_bytes), "--remote", remote)
-        return [*self.weft, "run", *self.flags, "--library", *sizes, "--"]
+        return [*self.weft, "run", *self.flags, way, *sizes, "--"]
 
 
 def allowed_bytes(local_bytes: int) -> int:
@@ -55,12 +55,13 @@ def allowed_bytes(local_bytes: int) -> int:
 def _weft(
     setup: Setup,
     *,
+    way: str = "--library",
     has_delay: bool = False,
     megabits: int = 0,
     is_capped: bool = False,
     settings: Mapping[str, str] | None = None,
 ) -> Iterator[Launch]:
-    supervisor, groups = setup.supervisor(f"{setup.remote_mib}MiB"), []
+    supervisor, groups = setup.supervisor(f"{setup.remote_mib}MiB", way), []
     lent_mib = setup.remote_mib // 2 + 16
     with ExitStack() as stack:
         if has_delay or megabits:
@@ -75,6 +76,13 @@ def _weft(
             groups.append(stack.enter_context(control_group()))
             limit_file(groups[0]).write_text(str(allowed_bytes(setup.local_bytes)))
         yield Launch(supervisor, {**environment, **(settings or {})}, groups)
+
+
+@contextmanager
+def _weft_swap(setup: Setup) -> Iterator[Launch]:
+    require_weft_swap()
+    with _weft(setup, way="--swap") as launch:
+        yield launch
 
 
 @contextmanager
@@ -99,6 +107,18 @@ def _zswap(setup: Setup) -> Iterator[Launch]:
 
 
 @contextmanager
+def _zram(setup: Setup) -> Iterator[Launch]:
+    """No cgroup is charged for zram's memory, so the job's limit is lowered by it, as on a machine of that size."""
+    with (
+        zram_area(2 * setup.peak_bytes) as area,
+        swapped_to(area),
+        control_group() as group,
+        charged_for(group, setup.local_bytes, partial(zram_used_bytes, area)),
+    ):
+        yield Launch(groups=[group])
+
+
+@contextmanager
 def _cloud_disk(setup: Setup) -> Iterator[Launch]:
     with (
         _swap_file(setup) as launch,
@@ -108,7 +128,7 @@ def _cloud_disk(setup: Setup) -> Iterator[Launch]:
 
 
 Mode = Callable[[Setup], AbstractContextManager[Launch]]
-WEFT_MODES: dict[str, Mode] = {
+LIBRARY_MODES: dict[str, Mode] = {
     "loopback": _weft,
     "loopback-tls": partial(_weft, settings=_ENCRYPTED),
     "loopback-tls-5.10": partial(_weft, settings=_ENCRYPTED | _OLDER_KERNEL),
@@ -120,8 +140,16 @@ WEFT_MODES: dict[str, Mode] = {
     "link-tls": partial(_weft, has_delay=True, settings=_ENCRYPTED),
     "link-no-tier": partial(_weft, has_delay=True, settings=_NO_TIER),
     "link-user": partial(_weft, has_delay=True, settings=_MOST_USERS),
+    "gigabit": partial(_weft, megabits=1000),
+    "gigabit-no-tier": partial(_weft, megabits=1000, settings=_NO_TIER),
     "gigabit-user": partial(_weft, megabits=1000, settings=_MOST_USERS),
     "compress-user": lambda setup: nullcontext(Launch(setup.supervisor("0"), _MOST_USERS)),
 }
-MODES: dict[str, Mode] = WEFT_MODES | {"swap-file": _swap_file, "zswap": _zswap, "cloud-disk": _cloud_disk}
+WEFT_MODES: dict[str, Mode] = LIBRARY_MODES | {"loopback-swap": _weft_swap}
+MODES: dict[str, Mode] = WEFT_MODES | {
+    "swap-file": _swap_file,
+    "zswap": _zswap,
+    "zram": _zram,
+    "cloud-disk": _cloud_disk,
+}
 DEFAULT_MODES = ("loopback", "loopback-tls", "link", "link-tls", "swap-file", "zswap", "cloud-disk")

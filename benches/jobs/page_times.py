@@ -8,7 +8,6 @@ import os
 import random
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -16,34 +15,33 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import weft
-from benches.far.suite import Environment
-from benches.rounds import figure
+from benches.rounds import OUT, figure
+from harness.clusters import STEADY, Cluster
+from harness.swap import require_weft_swap
+from harness.waiting import wait_until
 
 PAGE_BYTES = 4096
+SIZE_BYTES = 64 << 20
 READS = 3000
-MOUNTED_S_MAX = 20
-END_S_MAX = 20
 REGION = "pages"
 
 
-def show_page_times(folder: Path, size_bytes: int, environment: Environment) -> None:
+def show_page_times() -> None:
     """Print the median time of a random read of each kind, without caches."""
-    disk = folder / "pages"
-    disk.write_bytes(os.urandom(size_bytes))
-    with _mounted(size_bytes, environment) as file, _loop_device(file) as device:
-        times = [figure(_read_us(path, size_bytes)) for path in (disk, file, device)]
-    disk.unlink()
-    print(
-        f"one page: {times[0]} µs from the disk, {times[1]} from a lender, {times[2]} with the loop device", flush=True
-    )
+    require_weft_swap()
+    OUT.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=OUT) as folder, _mounted() as file, _loop_device(file) as device:
+        (disk := Path(folder, "pages")).write_bytes(os.urandom(SIZE_BYTES))
+        times = [figure(_read_us(path)) for path in (disk, file, device)]
+    print(f"\none page: {times[0]} µs from the disk, {times[1]} from a lender, {times[2]} with the loop device")
 
 
-def _read_us(path: Path, size_bytes: int) -> float:
+def _read_us(path: Path) -> float:
     into = mmap.mmap(-1, PAGE_BYTES)
     file = os.open(path, os.O_RDONLY | os.O_DIRECT)
     took = []
     for _ in range(READS):
-        page = random.randrange(size_bytes // PAGE_BYTES)
+        page = random.randrange(SIZE_BYTES // PAGE_BYTES)
         started = time.perf_counter_ns()
         os.preadv(file, [into], page * PAGE_BYTES)
         took.append(time.perf_counter_ns() - started)
@@ -52,26 +50,15 @@ def _read_us(path: Path, size_bytes: int) -> float:
 
 
 @contextmanager
-def _mounted(size_bytes: int, environment: Environment) -> Iterator[Path]:
+def _mounted() -> Iterator[Path]:
     """A region with content, as a file."""
-    with (
-        weft.connect(environment["WEFT_COORDINATOR"], secret=environment["WEFT_SECRET"]) as cluster,
-        tempfile.TemporaryDirectory() as folder,
-    ):
-        region = cluster.region(REGION, size_bytes)
-        with region.attach("exclusive") as attachment:
-            attachment.write(0, os.urandom(size_bytes))
-        command = [sys.executable, "-m", "weft.cli", "mount", REGION, folder]
-        mount = subprocess.Popen(command, env=os.environ | environment, stdout=subprocess.DEVNULL)
-        try:
-            deadline = time.monotonic() + MOUNTED_S_MAX
-            while not os.path.ismount(folder) and time.monotonic() < deadline:
-                time.sleep(0.05)
-            yield Path(folder) / REGION
-        finally:
-            mount.terminate()
-            mount.wait(END_S_MAX)
-            region.delete()
+    with Cluster(STEADY, 2, SIZE_BYTES >> 20) as host, weft.connect(host.url, secret=host.secret) as cluster:
+        with cluster.region(REGION, SIZE_BYTES).attach("exclusive") as attachment:
+            attachment.write(0, os.urandom(SIZE_BYTES))
+        (folder := host.folder / "mounted").mkdir()
+        host.start("mount", "-m", "weft.cli", "mount", REGION, str(folder))
+        wait_until(folder.is_mount)
+        yield folder / REGION
 
 
 @contextmanager

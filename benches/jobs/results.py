@@ -50,9 +50,13 @@ class Result:
         return max(run.peak_bytes for run in self.runs)
 
     @property
+    def seconds(self) -> list[float]:
+        return [run.seconds for run in self.runs]
+
+    @property
     def ratio(self) -> float | None:
         """The time as a multiple of the ordinary run's; None if a run did not finish."""
-        return None if self.failure else paired(*([run.seconds for run in runs] for runs in (self.runs, self.ordinary)))
+        return None if self.failure else paired(self.seconds, [run.seconds for run in self.ordinary])
 
     @property
     def remarks(self) -> list[str]:
@@ -67,7 +71,7 @@ class Result:
         return bool(self.remarks) if self.mode in WEFT_MODES else WRONG_OUTPUT in self.remarks
 
     def line(self) -> str:
-        seconds = statistics.median(run.seconds for run in self.runs)
+        seconds = statistics.median(self.seconds)
         ratio = "" if self.ratio is None else f"{self.ratio:.2f}"
         return (
             f"{self.job:<11}{self.mode:<18}{self.percent:>5}%{self.local_bytes // MIB:>7}{seconds:>9.1f}{ratio:>7}"

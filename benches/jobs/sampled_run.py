@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import re
 import select
 import signal
 import subprocess
@@ -12,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from benches.jobs.catalogue import THREAD_SETTINGS
+from harness.processes import cpu_s_of
 
 SAMPLE_S = 0.05
 TIMED_OUT, KILLED = "timed out", "killed"
@@ -41,6 +43,11 @@ class Outcome:
     cpu_s: float = 0.0
     """Of the job and its supervisor."""
     lenders_cpu_s: float = 0.0
+
+
+def timed(command: Sequence[str]) -> list[str]:
+    """Return a command that reports its own duration, which then excludes the start and exit of a supervisor."""
+    return ["bash", "-c", 'TIMEFORMAT="the job took %R s"; time "$@"', "bash", *command]
 
 
 def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s: float) -> Outcome:
@@ -76,12 +83,14 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
                 with suppress(ProcessLookupError):
                     os.kill(member, signal.SIGKILL)
             status = process.wait(timeout_s + 60)
+    said = (folder / "messages").read_text(errors="replace")
+    reported = re.search(r"^the job took ([\d.]+) s$", said, re.MULTILINE)
     return Outcome(
-        seconds=seconds,
+        seconds=float(reported[1]) if reported and has_exited else seconds,
         peak_bytes=peak_bytes,
         digest=hashlib.sha256((folder / "output").read_bytes()).hexdigest(),
         failure=_described(status) if has_exited else TIMED_OUT,
-        messages=(folder / "messages").read_text(errors="replace")[-4000:],
+        messages=said[-4000:],
         cpu_s=_children_cpu_s() - children_s,
         lenders_cpu_s=_lenders_cpu_s() - lenders_s,
     )
@@ -94,12 +103,12 @@ def _children_cpu_s() -> float:
 
 def _lenders_cpu_s() -> float:
     """Of the lenders that this process has started."""
-    ticks = 0
+    cpu_s = 0.0
     for process in _process_tree(os.getpid()):
         with suppress(OSError):
             if b"weft.agent" in Path(f"/proc/{process}/cmdline").read_bytes():
-                ticks += sum(map(int, Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[11:13]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+                cpu_s += cpu_s_of(process)
+    return cpu_s
 
 
 def _described(status: int) -> str:

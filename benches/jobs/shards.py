@@ -12,7 +12,7 @@ from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
-from benches.jobs.modes import WEFT_MODES, Setup
+from benches.jobs.modes import LIBRARY_MODES, Setup
 from harness.processes import ROOT
 from weft.cli.run.process_tree import descendants
 
@@ -35,7 +35,7 @@ def _pager_cpu_ns(root: int) -> Counter[tuple[str, str]]:
 def _measure(folder: Path, mode: str, mib: int, shards: int) -> dict[str, float]:
     """The busiest thread's share of each pass."""
     busiest, before = {}, Counter[tuple[str, str]]()
-    with WEFT_MODES[mode](Setup(folder, [sys.executable, "-m", "weft.cli"], mib << 19, mib << 20)) as launch:
+    with LIBRARY_MODES[mode](Setup(folder, [sys.executable, "-m", "weft.cli"], mib << 19, mib << 20)) as launch:
         command = ["timeout", str(_TIMEOUT_S), *launch.supervisor, str(folder / "fill"), str(mib)]
         environment = os.environ | dict(launch.environment) | {"WEFT_RUN_SHARDS": str(shards)}
         with subprocess.Popen(
@@ -57,7 +57,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benches.jobs.shards", description=__doc__)
     parser.add_argument("--mib", type=int, default=8192)
     parser.add_argument("--shards", type=int, default=4)
-    parser.add_argument("--modes", nargs="+", choices=WEFT_MODES, default=("loopback-user", "loopback-tls-gate"))
+    parser.add_argument("--modes", nargs="+", choices=LIBRARY_MODES, default=("loopback-user", "loopback-tls-gate"))
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         subprocess.run(["cc", "-O2", "-Wall", "-Werror", "-pthread", _SOURCE, "-o", f"{name}/fill"], check=True)

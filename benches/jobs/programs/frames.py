@@ -1,12 +1,12 @@
 """A merge and a group-by of tables in pandas."""
 
-import os
+import sys
 
 import numpy
 import pandas
 
-SMALLER = int(os.environ.get("WEFT_BENCH_SMALLER", "1"))
-ROWS = 1_500_000 // SMALLER
+SCALE = float(sys.argv[1])
+ROWS = int(1_500_000 * SCALE)
 
 chance = numpy.random.default_rng(1)
 sales = pandas.DataFrame({"shop": chance.integers(0, 50_000, ROWS), "price": chance.integers(1, 900, ROWS)})

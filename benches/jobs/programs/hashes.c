@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { SLOTS = (1 << 22) / SMALLER, ENTRIES = SLOTS / 2, READS = SLOTS / 4, HOT = 8 };
+enum { SLOTS = (1LL << 22) * PERCENT / 100, ENTRIES = SLOTS / 2, READS = SLOTS / 4, HOT = 8 };
 
 static uint64_t mixed(uint64_t key)
 {

@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { WORDS = (12 << 20) / SMALLER, WALKS = 6, READS = 20000 / SMALLER };
+enum { WORDS = (12LL << 20) * PERCENT / 100, WALKS = 6, READS = 200 * PERCENT };
 
 static uint64_t next(uint64_t word) { return (word ^ word >> 29) * 6364136223846793005u + 1442695040888963407u; }
 

@@ -1,11 +1,11 @@
 """Many small Python objects, read at random. A tenth of them gets nine tenths of the reads."""
 
-import os
 import random
+import sys
 
-SMALLER = int(os.environ.get("WEFT_BENCH_SMALLER", "1"))
-COUNT = 400_000 // SMALLER
-READS = 600_000 // SMALLER
+SCALE = float(sys.argv[1])
+COUNT = int(400_000 * SCALE)
+READS = int(600_000 * SCALE)
 
 chance = random.Random(1)
 objects = {number: [number, str(number)] for number in range(COUNT)}

@@ -1,7 +1,7 @@
 #!/bin/sh
 # redis-server with 150 000 values of 500 bytes, read at random by redis-benchmark, and saved by a forked child.
 set -eu
-keys=$((150000 / ${WEFT_BENCH_SMALLER:-1}))
+keys=$((1500 * $1))  # The argument is the size in percent.
 folder=$(mktemp -d)
 trap 'rm -r "$folder"' EXIT
 cd "$folder"

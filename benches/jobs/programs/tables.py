@@ -1,10 +1,10 @@
 """A database in memory: rows are written, indexed, and joined with themselves in an order that jumps about."""
 
-import os
 import sqlite3
+import sys
 
-SMALLER = int(os.environ.get("WEFT_BENCH_SMALLER", "1"))
-ROWS = 400_000 // SMALLER
+SCALE = float(sys.argv[1])
+ROWS = int(400_000 * SCALE)
 
 base = sqlite3.connect(":memory:")
 base.execute("create table visits (id integer primary key, who integer, what text)")
