@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from benches.jobs.catalogue import ANALYTICS
-from benches.jobs.modes import WEFT_MODES, allowed_bytes
+from benches.jobs.modes import LIBRARY_MODES, WEFT_MODES, allowed_bytes
 from benches.jobs.sampled_run import KILLED, Outcome
 from benches.rounds import paired
 from weft.model.constants import MIB
@@ -61,7 +61,7 @@ class Result:
     @property
     def remarks(self) -> list[str]:
         is_wrong = any(not run.failure and run.digest != self.ordinary[0].digest for run in self.runs)
-        is_over = self.mode in WEFT_MODES and self.peak_bytes > allowed_bytes(self.local_bytes)
+        is_over = self.mode in LIBRARY_MODES and self.peak_bytes > allowed_bytes(self.local_bytes)
         repeated = f"{self.repeated} repeated after an OOM kill" if self.repeated else ""
         return [one for one in (self.failure, WRONG_OUTPUT * is_wrong, OVER_BUDGET * is_over, repeated) if one]
 
