@@ -13,7 +13,8 @@ from statistics import median
 from benches.control import CONNECTIONS, loaded
 from benches.coordinators import coordinator, post
 from benches.load import TOKEN
-from benches.rounds import ROUNDS, Row, heading, meanwhile, shown
+from benches.rounds import ROUNDS, Row, heading, shown
+from harness.meanwhile import meanwhile
 from harness.servers import Server
 from weft.cli.demo.cluster import wait_for_committee
 from weft.cli.demo.ports import PortBlock

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from benches.rounds import meanwhile
+from harness.meanwhile import meanwhile
 
 _INTERVAL_S = 0.002
 
