@@ -86,7 +86,7 @@ def compile_bytecode() -> None:
 
     A guest cannot write to the checkout, so each of its processes would compile every module again.
     """
-    for folder in ("python", "harness", "tests", sysconfig.get_path("purelib")):
+    for folder in ("python", "harness", "tests", "benches", sysconfig.get_path("purelib")):
         compileall.compile_dir(folder, quiet=2)
 
 
