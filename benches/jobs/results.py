@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from benches.jobs.catalogue import ANALYTICS
-from benches.jobs.modes import WEFT_MODES, allowed_bytes
+from benches.jobs.modes import LIBRARY_MODES, WEFT_MODES, allowed_bytes
 from benches.jobs.sampled_run import KILLED, Outcome
 from benches.rounds import paired
 from weft.model.constants import MIB
@@ -50,14 +50,18 @@ class Result:
         return max(run.peak_bytes for run in self.runs)
 
     @property
+    def seconds(self) -> list[float]:
+        return [run.seconds for run in self.runs]
+
+    @property
     def ratio(self) -> float | None:
         """The time as a multiple of the ordinary run's; None if a run did not finish."""
-        return None if self.failure else paired(*([run.seconds for run in runs] for runs in (self.runs, self.ordinary)))
+        return None if self.failure else paired(self.seconds, [run.seconds for run in self.ordinary])
 
     @property
     def remarks(self) -> list[str]:
         is_wrong = any(not run.failure and run.digest != self.ordinary[0].digest for run in self.runs)
-        is_over = self.mode in WEFT_MODES and self.peak_bytes > allowed_bytes(self.local_bytes)
+        is_over = self.mode in LIBRARY_MODES and self.peak_bytes > allowed_bytes(self.local_bytes)
         repeated = f"{self.repeated} repeated after an OOM kill" if self.repeated else ""
         return [one for one in (self.failure, WRONG_OUTPUT * is_wrong, OVER_BUDGET * is_over, repeated) if one]
 
@@ -67,7 +71,7 @@ class Result:
         return bool(self.remarks) if self.mode in WEFT_MODES else WRONG_OUTPUT in self.remarks
 
     def line(self) -> str:
-        seconds = statistics.median(run.seconds for run in self.runs)
+        seconds = statistics.median(self.seconds)
         ratio = "" if self.ratio is None else f"{self.ratio:.2f}"
         return (
             f"{self.job:<11}{self.mode:<18}{self.percent:>5}%{self.local_bytes // MIB:>7}{seconds:>9.1f}{ratio:>7}"

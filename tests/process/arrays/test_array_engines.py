@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.machines import Machine
+from harness.network import machines
 from tests.documented_programs import PROGRAM
 from tests.process.conftest import PROGRAMS, RECIPES
-from tests.process.machines import Machine, machines
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

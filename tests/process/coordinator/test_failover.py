@@ -9,12 +9,15 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.journal_servers import PostgresServer
+from harness.network import machines
+from harness.waiting import wait_until
+from tests.chaos.driver import run
+from tests.chaos.outage import Outage
+from tests.chaos.workload import Sizes
 from tests.process.conftest import DEADLINE_S, run_command
 from tests.process.coordinator.test_terms import Candidate, start  # noqa: F401 - a fixture
-from tests.process.machines import machines
-from tests.process.outage_run import PostgresOnMachine, run
 from tests.process.transfers.test_c_and_python import built_libweft
-from tests.waiting import wait_until
 from weft import config
 from weft.cli.demo.cluster import OWN_SETTINGS, start_node
 from weft.cli.demo.crew import Crew
@@ -119,7 +122,7 @@ def test_coordinator_that_restarts_alone_still_names_the_others(pair, tmp_path):
 @pytest.mark.timeout(300)
 def test_recipe_survives_the_loss_of_its_writer(tmp_path):
     setup, join = re.findall(r"```\n(.*?)```", RECIPE.read_text(), re.DOTALL)[:2]
-    with machines(tmp_path, "ada", "bob", "cyd", "dee") as (*three, dee), PostgresOnMachine(dee) as database:
+    with machines(tmp_path, "ada", "bob", "cyd", "dee") as (*three, dee), PostgresServer(machine=dee) as database:
         secret, journal = secrets.token_hex(32), f"postgres://weft@{dee.address}:{database.port}/postgres"
         setup = re.sub(r"postgres://\S+", journal, setup.replace("=SECRET", f"={secret}"))
         for machine in three:
@@ -138,4 +141,4 @@ def test_recipe_survives_the_loss_of_its_writer(tmp_path):
 @pytest.mark.timeout(600)
 def test_programs_survive_a_failover_an_outage_and_restarts():
     """The short form of `make chaos`."""
-    run(seed=1, outage_s=15, kills=1)
+    run(Outage, 1, Sizes(outage_s=15), ("kill-host-silently", "cut-network", "restart-lender"))

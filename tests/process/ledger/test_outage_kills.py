@@ -10,9 +10,9 @@ from pathlib import Path
 import httpx
 import pytest
 
+from harness.servers import Coordinator, emergency_server
+from harness.waiting import wait_until
 from tests.process.failpoints import SHIPPING_STEPS
-from tests.process.servers import Coordinator, emergency_server
-from tests.waiting import wait_until
 
 pytestmark = pytest.mark.process
 
@@ -51,10 +51,6 @@ class Shipper(Coordinator):
         """Return whether the primary is healthy and has everything."""
         now = self.get("/ledger")
         return (now["da_state"], now["pending"], now["unshipped"]) == ("healthy", 0, 0)
-
-    @property
-    def is_alive(self) -> bool:
-        return self.child.poll() is None
 
 
 # A kill after a put is the harder case: the layer has a batch that its cursor does not know of.
