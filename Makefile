@@ -173,8 +173,8 @@ docs: build  ## builds the manual as a searchable site, with the API and command
 format: build  ## formats everything
 	@$(SET_UP) tools
 	@cargo fmt --all
-	@$(VENV)/bin/ruff format python tests benches examples docs/site/conf.py
-	@$(VENV)/bin/ruff check --fix python tests benches examples docs/site/conf.py
+	@$(VENV)/bin/ruff format python harness tests benches examples docs/site/conf.py
+	@$(VENV)/bin/ruff check --fix python harness tests benches examples docs/site/conf.py
 
 clean:  ## removes what was built
 	@rm -rf $(BUILD) $(VENV) target python/weft/_native.abi3.so python/weft/_native.pyi $(PRELOAD)

@@ -13,7 +13,7 @@ from pathlib import Path
 _JOBS = {"lightgbm": "LightGBM", "sklearn": "scikit-learn", "duckdb": "DuckDB", "pandas": "pandas", "polars": "Polars"}
 _MEAN = "geometric mean"
 _WEFT, _SWAP = "#1f6feb", "#9aa5b1"
-# Weft's modes are what most users get. A label is also the heading of a column in docs/figures.md.
+# Weft's modes are what most users get. A label is also the heading of a column in docs/reference/benchmarks.md.
 _MODES = {
     "loopback-user": ("Weft, loopback", _WEFT),
     "swap-file": ("swap, fast local disk", _SWAP),
@@ -78,7 +78,7 @@ def main(path: str) -> None:
         sys.stdout.write(chart({(row["job"], row["mode"]): row["ratio"] for row in rows if row["percent"] == _PERCENT}))
     except KeyError as missing:
         raise SystemExit(
-            f"{path} has no row for {missing} at {_PERCENT}%; see docs/figures.md for the command"
+            f"{path} has no row for {missing} at {_PERCENT}%; see docs/reference/benchmarks.md for the command"
         ) from None
 
 

@@ -13,7 +13,7 @@ from weft.cli.__main__ import weft as weft_command
 DOCUMENTS = sorted([*ROOT.glob("*.md"), ROOT / "benches" / "README.md", *(ROOT / "docs").rglob("*.md")])
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
-NAMED_FILE = re.compile(r"`((?:benches|containers|examples|python|rust|tests)/[\w./-]+\.[a-z]+)`")
+NAMED_FILE = re.compile(r"`((?:benches|containers|examples|harness|python|rust|tests)/[\w./-]+\.[a-z]+)`")
 SHELL_LINE = re.compile(r"(?:^|`)(make|weft) ([a-z-]+)", re.MULTILINE)
 
 

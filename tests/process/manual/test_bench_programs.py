@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.processes import environment
 from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, Pool
-from tests.process.servers import environment
 
 pytestmark = pytest.mark.process
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S
-from tests.waiting import wait_until
 from weft.cli.demo import command, story
 from weft.dataplane import MachineMemory
 

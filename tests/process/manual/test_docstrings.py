@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.house.public_calls import CALLS
 from tests.process.conftest import start_coordinator
 from tests.process.manual.committee import start_committee
-from tests.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Crew
 

@@ -18,11 +18,13 @@ import pytest
 import yaml
 
 import weft
+from harness.machines import DEADLINE_S
+from harness.network import machines
 from tests.house.pages import BENCHMARKS, BLOCK, DOCS, GUIDES, PAGES, RECIPES, ROOT, listed_for
 from tests.prerequisites import needs_kernel_faults
 from tests.process.conftest import MIB, Pool
-from tests.process.machines import DEADLINE_S, machines, shell
 from tests.process.manual.committee import start_committee
+from tests.process.shell import shell
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.model.errors import CommitteeNotFound

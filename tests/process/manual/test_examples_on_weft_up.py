@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.machines import Machine, machines
+from harness.machines import Machine
+from harness.network import machines
 
 pytestmark = pytest.mark.process
 

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.machines import Machine
+from harness.network import machines
 from tests.house.pages import GUIDES, ROOT
 from tests.prerequisites import needs_kernel_faults
-from tests.process.machines import Machine, machines
 from tests.process.manual.transcripts import Step, Terminal, steps_of, terminals
 from tests.process.transfers.test_c_and_python import built_libweft
 from weft.cli.run.control_group import new_group

@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.machines import Machine, Shell, machines, shell
-from tests.waiting import wait_until
+from harness.machines import Machine
+from harness.network import machines
+from harness.waiting import wait_until
+from tests.process.shell import Shell, shell
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -44,7 +46,7 @@ def type_block(recipe: str, number: int, shells: dict[str, Shell]) -> None:
 
 def cut_power(machine: Machine) -> None:
     """Kill every Weft process of a machine at once."""
-    [namespace] = [word for word in machine._enter if word.endswith(f"-{machine.name}")]
+    namespace = machine.namespace
     listed = subprocess.run(["ip", "netns", "pids", namespace], capture_output=True, text=True, check=True)
     for process in map(int, listed.stdout.split()):
         if b"weft." in Path(f"/proc/{process}/cmdline").read_bytes():

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
-from tests.process.machines import Machine
+from harness.machines import Machine
 
 TRANSCRIPT = re.compile(
     r"^(?P<varies><!-- numbers vary -->\n\n)?```(?P<language>console|pycon)\n(?P<text>.*?)^```",
