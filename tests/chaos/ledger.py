@@ -53,7 +53,7 @@ class Load:
         """Let all clients finish their last request. Raises `TimeoutError`."""
         self._stop.set()
         for thread in self._threads:
-            thread.join(timeout=_ASK_S_MAX + _ANSWER_S_MAX)
+            thread.join(timeout=_ASK_S_MAX + 3 * _ANSWER_S_MAX)
             if thread.is_alive():
                 raise TimeoutError("a client was not answered long after its time was up")
 
@@ -65,13 +65,15 @@ class Load:
 
     def _ask(self, name: str) -> None:
         asked = self._history.invoke(f"chaos-{name}", name, time.monotonic())
-        body = json.dumps({"id": name, "zone": "a", "addr": "127.0.0.1:1", "capacity_gb": 1}).encode()
-        turn = 0
+        body, turn = _registration(name, 1), 0
         while time.monotonic() - asked.invoked_s < _ASK_S_MAX:
             asked.tries += 1
             status = _post(f"{self._urls[turn]}/register", body, asked.request_id)
             if status is not None and 200 <= status < 300:
                 asked.acknowledged, asked.returned_s = True, time.monotonic()
+                # A repeat that is applied again shows in the log only if the node has changed meanwhile.
+                _post(f"{self._urls[turn]}/register", _registration(name, 2), f"{asked.request_id}-change")
+                _post(f"{self._urls[turn - 1]}/register", body, asked.request_id)
                 return
             if status is not None and status not in (503, 504):
                 self._history.wrong.append(f"{asked.request_id} was answered {status}")
@@ -169,6 +171,10 @@ def _is_at_rest(url: str) -> bool:
     except (OSError, ValueError):
         return False
     return (now["da_state"], now["pending"], now["unshipped"]) == ("healthy", 0, 0)
+
+
+def _registration(name: str, capacity_gb: int) -> bytes:
+    return json.dumps({"id": name, "zone": "a", "addr": "127.0.0.1:1", "capacity_gb": capacity_gb}).encode()
 
 
 def _post(url: str, body: bytes, request_id: str) -> int | None:
