@@ -73,7 +73,7 @@ class Load:
                 asked.acknowledged, asked.returned_s = True, time.monotonic()
                 # A repeat that is applied again shows in the log only if the node has changed meanwhile.
                 _post(f"{self._urls[turn]}/register", _registration(name, 2), f"{asked.request_id}-change")
-                _post(f"{self._urls[turn - 1]}/register", body, asked.request_id)
+                _post(f"{self._urls[turn]}/register", body, asked.request_id)
                 return
             if status is not None and status not in (503, 504):
                 self._history.wrong.append(f"{asked.request_id} was answered {status}")

@@ -18,7 +18,9 @@ def test_advice_has_headroom_above_the_peak() -> None:
         "sort was stalled on memory for 70% of the last 30 s. The job's peak was 400.0 MiB, and `--local 500MiB` "
         "would keep all of it local"
     )
-    assert describe_stalls("sort", 0.7, "its 2 s", 40 * MIB, 30 * MIB).endswith("but this machine or cgroup has 30.0 MiB free")
+    assert describe_stalls("sort", 0.7, "its 2 s", 40 * MIB, 30 * MIB).endswith(
+        "but this machine or cgroup has 30.0 MiB free"
+    )
 
 
 def test_advice_for_a_running_job_covers_only_its_peak_so_far() -> None:
