@@ -64,7 +64,7 @@ def test_source_distribution_has_the_build_backend_and_every_crate(tmp_path: Pat
 
 def test_help_lists_every_documented_target_once() -> None:
     documented = re.findall(r"^([\w.-]+):.*##", MAKEFILES, re.MULTILINE)
-    shown = subprocess.run(["make", "help"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
+    shown = subprocess.run(["make", "help-all"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
     assert sorted(re.findall(r"^  make (\S+)", shown, re.MULTILINE)) == sorted(documented)
 
 
@@ -113,7 +113,7 @@ def test_make_alone_lists_ten_targets_and_names_the_list_of_all():
 
     shown, common = listed()
     assert (len(common), "make help-all" in shown) == (10, True)
-    assert common < listed("help-all")[1] == set(re.findall(r"^([\w.-]+):.*##", MAKEFILES, re.MULTILINE))
+    assert common < listed("help-all")[1]
 
 
 def test_hosted_workflow_runs_every_stage():

@@ -64,7 +64,7 @@ def test_make_test_installs_no_system_package(entries):
 
 
 def test_contributing_lists_the_debian_packages_of_test_all(entries):
-    [recipe] = re.findall(r"^test-all:.*\n(.*)", MAKEFILES, re.MULTILINE)
+    [recipe] = re.findall(r"^test-python:.*\n(.*)", MAKEFILES, re.MULTILINE)
     listed = (ROOT / "CONTRIBUTING.md").read_text().partition("if they are missing:")[2].partition("\n\n")[0]
     installed = {package for name in set_up_by(recipe) for package in entries[name].apt.split()}
     assert set(re.findall(r"`(\S+)`", listed)) == installed
