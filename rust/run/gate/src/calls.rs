@@ -42,7 +42,7 @@ impl Visit<'_> {
         thread.stub.pins.release();
         thread.has_own_mask.set(false);
         thread.own_mask.store(0, Ordering::Relaxed);
-        thread.awaits_sigsys.store(false, Ordering::Relaxed);
+        thread.awaits_sigsys.set(false);
         thread.progress.take();
         let Some(perform) = self.in_handler(&call) else {
             thread.opens_in.set(sharing::note_call(&call));
@@ -107,12 +107,6 @@ impl Visit<'_> {
         result
     }
 
-    /// Has the stub make the call again, after an interruption that the program must not notice.
-    pub fn repeat_call(&mut self) {
-        self.thread.stub.pins.release();
-        self.send_to_stub();
-    }
-
     /// Pins the memory of the call, or of its next piece, and has the stub make it.
     fn send_to_stub(&mut self) {
         let (thread, whole) = (self.thread, self.thread.call.get());
@@ -120,7 +114,7 @@ impl Visit<'_> {
         let is_split = progress.total > 0;
         let mut call = transfer.filter(|_| is_split).map_or(whole, |it| streams::piece(&it, thread, &self.memory));
         self.hide_sigsys(&mut call);
-        if self.answer_with_pending(&whole) {
+        if self.answer_with_pending() {
             return;
         }
         let buffers = match refusals::buffers_of(&call) {

@@ -131,6 +131,7 @@ impl Visit<'_> {
         child.inherit_actions(self.thread, request.has(CLONE_SIGHAND));
         child.set_mask(self.thread.shown_mask(self.frame.context.mask));
         if request.has(CLONE_THREAD) {
+            self.thread.note_new_thread();
             child.join(self.thread)
         } else {
             child.lead()

@@ -113,16 +113,10 @@ impl Info {
 
     /// Makes it pending again, for this thread.
     pub fn send_again(&self) {
-        // SAFETY: this has no conditions.
-        self.send_to(unsafe { system_call(libc::SYS_gettid, []) });
-    }
-
-    /// Sends it to a thread of this process. Only the calling one accepts the kernel's codes.
-    pub fn send_to(&self, thread: i64) {
-        // SAFETY: the information is a live value.
+        // SAFETY: the information is a live value. A thread may send itself any.
         unsafe {
-            let (process, info) = (system_call(libc::SYS_getpid, []) as u64, &raw const *self as u64);
-            system_call(libc::SYS_rt_tgsigqueueinfo, [process, thread as u64, self.signal as u64, info]);
+            let [process, thread] = [libc::SYS_getpid, libc::SYS_gettid].map(|call| system_call(call, []) as u64);
+            system_call(libc::SYS_rt_tgsigqueueinfo, [process, thread, self.signal as u64, &raw const *self as u64]);
         }
     }
 }

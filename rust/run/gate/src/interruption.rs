@@ -19,7 +19,6 @@ use crate::assembly::{self, SYSCALL_BYTES, system_call};
 use crate::delivery::Visit;
 use crate::forwarding;
 use crate::frame::{Call, Frame, INTERRUPTED, Info, bit};
-use crate::pending;
 use crate::thread::Held;
 use crate::ticks::{is_tick, start_timer};
 
@@ -51,13 +50,12 @@ impl Visit<'_> {
         }
         if info.signal == SIGSYS && !info.is_fault() {
             arrived = self.sift_sigsys(arrived, mask & bit(SIGSYS) != 0 || is_in_call && is_holding);
-            // The program has nothing to handle, so its call continues.
-            let repeats = is_interrupted || at == stub.start && thread.awaits_sigsys.load(Ordering::Relaxed);
-            if arrived.is_none() && !is_holding && is_in_call {
-                if repeats {
-                    return self.repeat_call();
-                } else if at == stub.start {
+            if arrived.is_none() && !is_holding && (is_interrupted || at == stub.start) {
+                if self.answer_with_pending() {
                     return;
+                } else if at == stub.start {
+                    // The call is repeated. It counts as not begun, so that the next signal interrupts it by its own action.
+                    return self.frame.context.set(REG_RCX, 0);
                 }
             }
         }
@@ -84,11 +82,15 @@ impl Visit<'_> {
 
     /// The SIGSYS that the program is to handle now, after one has `arrived`, or a tick.
     fn sift_sigsys(&self, arrived: Option<Info>, is_blocked: bool) -> Option<Info> {
-        if is_blocked {
-            arrived.inspect(|info| pending::keep(self.thread, *info));
+        if self.thread.actions().get(SIGSYS).is_ignored() {
+            self.thread.discard_pending();
             return None;
         }
-        arrived.or_else(|| pending::take(self.thread)).filter(|_| !self.thread.actions().get(SIGSYS).is_ignored())
+        if is_blocked {
+            arrived.inspect(|info| self.thread.keep_pending(*info));
+            return None;
+        }
+        arrived.or_else(|| self.thread.take_pending())
     }
 
     /// Ends a call that the kernel was about to restart. It has decided that by the action for the signal that has `arrived`, which

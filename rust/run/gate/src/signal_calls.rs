@@ -11,7 +11,6 @@ use crate::actions::SIGNALS;
 use crate::assembly::system_call;
 use crate::delivery::{SS_AUTODISARM, Visit};
 use crate::frame::{Call, Context, Info, MASK_BYTES, Stack, UNBLOCKABLE, bit};
-use crate::pending;
 
 const INVALID: i64 = -(libc::EINVAL as i64);
 /// The kernel's `MINSIGSTKSZ`.
@@ -30,7 +29,7 @@ impl Visit<'_> {
         }
         let before = new.map_or_else(|| Ok(actions.get(signal)), |new| actions.replace(signal, new))?;
         if signal == libc::SIGSYS && new.is_some_and(|new| new.is_ignored()) {
-            pending::discard_all(self.thread);
+            self.thread.discard_pending();
         }
         if old == 0 { Ok(()) } else { self.memory.write(old, &before) }
     }
@@ -61,7 +60,7 @@ impl Visit<'_> {
         let mut set = 0_u64;
         // SAFETY: the set is a live value.
         unsafe { system_call(libc::SYS_rt_sigpending, [&raw mut set as u64, MASK_BYTES]) };
-        set |= if pending::exists(self.thread) { bit(libc::SIGSYS) } else { 0 };
+        set |= if self.thread.has_pending() { bit(libc::SIGSYS) } else { 0 };
         set &= self.thread.shown_mask(self.frame.context.mask);
         // SAFETY: the kernel would write there too.
         unsafe { self.memory.copy(at, &raw const set as u64, set_bytes) }
@@ -128,9 +127,9 @@ impl Visit<'_> {
         self.thread.has_own_mask.set(is_mask);
         let has_sigsys = set & bit(SIGSYS) != 0;
         match call.number {
-            SYS_signalfd | SYS_signalfd4 if has_sigsys => pending::note_signalfd(self.thread),
+            SYS_signalfd | SYS_signalfd4 if has_sigsys => self.thread.note_signalfd(),
             SYS_signalfd | SYS_signalfd4 => {}
-            _ => self.thread.awaits_sigsys.store(has_sigsys != is_mask, Ordering::SeqCst),
+            _ => self.thread.awaits_sigsys.set(has_sigsys != is_mask),
         }
         if has_sigsys {
             let copy = self.thread.signal_set.as_ptr() as u64;

@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 use std::ffi::c_int;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use weft_sys::call_pins;
 use weft_sys::memory::PAGE_BYTES;
@@ -64,11 +64,10 @@ pub struct Thread {
     own_actions: Actions,
     /// In a leader: the signals that other threads have [passed on](crate::forwarding), by their numbers.
     pub forwarded: Lock<[Info; 32]>,
-    /// The [pending](crate::pending) SIGSYS of this thread, and in a leader that of the process; all zeros if there is none.
-    pub pending: Lock<Info>,
-    pub pending_for_process: Lock<Info>,
+    /// The [pending](crate::pending) SIGSYS of this thread, and that of its process; all zeros if there is none.
+    pub pending: [Cell<Info>; 2],
     /// Whether the latest call waits for SIGSYS, or unblocks it while it waits.
-    pub awaits_sigsys: AtomicBool,
+    pub awaits_sigsys: Cell<bool>,
     /// Its place in the [queue](crate::splitting::file_queue) for a file; 0 without one.
     pub file_ticket: AtomicU64,
     /// The `struct msghdr` and the I/O vector of the current piece.
@@ -108,8 +107,7 @@ impl Thread {
         let thread = all().find(|thread| thread.try_take()).or_else(Self::map)?;
         thread.stub.pins.release_all();
         thread.held.take();
-        // SAFETY: the record has no thread.
-        unsafe { thread.pending.renew(Info::default()) };
+        thread.discard_pending();
         thread.has_children.set(false);
         thread.actions.set(&raw const actions::OF_PROCESS);
         thread.signal_stack.set(Stack { flags: libc::SS_DISABLE as u32, ..Stack::default() });
@@ -222,6 +220,7 @@ impl Thread {
         all().filter(|other| !std::ptr::eq(*other, self)).for_each(Self::free);
         self.state.store(IN_USE, Ordering::Release);
         self.lead();
+        self.discard_pending();
         call_pins::begin_anew();
     }
 
@@ -229,11 +228,7 @@ impl Thread {
     pub fn lead(&self) {
         self.leader.set(self);
         // SAFETY: that process has no other thread yet.
-        unsafe {
-            self.forwarded.renew([Info::default(); 32]);
-            self.pending.renew(Info::default());
-            self.pending_for_process.renew(Info::default());
-        }
+        unsafe { self.forwarded.renew([Info::default(); 32]) };
     }
 
     /// Makes it a thread of the same process as `parent`.
@@ -261,6 +256,10 @@ impl Thread {
 
     pub fn is_led_by(&self, leader: &Self) -> bool {
         std::ptr::eq(self.leader.get(), leader)
+    }
+
+    pub fn discard_pending(&self) {
+        self.pending.iter().for_each(|place| _ = place.take());
     }
 
     /// The stack on which its signals arrive.
@@ -302,7 +301,7 @@ impl Thread {
 
     /// Records the mask that the program has set, and returns the one for the kernel.
     pub fn set_mask(&self, shown: u64) -> u64 {
-        self.mask.store(shown, Ordering::SeqCst);
+        self.mask.store(shown, Ordering::Relaxed);
         shown & !bit(libc::SIGSYS)
     }
 }

@@ -17,11 +17,11 @@ pub fn is_tick(thread: &Thread, info: &Info) -> bool {
     info.signal == SIGSYS && info.code == libc::SI_TIMER && info.details[1] == thread.stack_top()
 }
 
-/// Interrupts another thread, so that it looks for a [pending](crate::pending) SIGSYS.
+/// Interrupts the calling thread, so that it looks for a [pending](crate::pending) SIGSYS.
 pub fn send_tick(thread: &Thread) {
     let mut tick = Info::of_kernel(SIGSYS);
     (tick.code, tick.details[1]) = (libc::SI_TIMER, thread.stack_top());
-    tick.send_to(thread.id());
+    tick.send_again();
 }
 
 /// Starts a timer that sends SIGSYS to this thread. `None` if the user has too many signals pending.

@@ -47,7 +47,7 @@ void set_timer(long first_us, long interval_us) {
 void await_call(const volatile pid_t *thread, long number) {
     for (long found = -1; found != number; usleep(1000)) {
         char path[64], text[32] = "";
-        snprintf(path, sizeof path, "/proc/self/task/%d/syscall", *thread);
+        snprintf(path, sizeof path, "/proc/%d/syscall", *thread);
         int file = open(path, O_RDONLY);
         if (read(file, text, sizeof text - 1) > 0) sscanf(text, "%ld", &found);
         close(file);

@@ -171,21 +171,22 @@ static int is_pending(int signal) {
 }
 
 static sigset_t only_sigsys;
-static volatile pid_t receiver;
 
-static void note_receiver(int signal, siginfo_t *info, void *context) { receiver = gettid(); }
-
-static void *send_sigsys_then_write(void *unused) {
-    await_call(&main_id, awaited_call);
-    kill(getpid(), SIGSYS), usleep(20000);
-    CHECK(write(ends[1], "x", 1) == 1);
+/* Returns whether this is the child. Its parent sends it SIGSYS once it waits in a call, and then another signal or a byte. */
+static int receives_during(long call, int second) {
+    int status;
+    fflush(stdout), main_id = fork();
+    if (main_id == 0) return 1;
+    await_call(&main_id, call);
+    kill(main_id, SIGSYS), kill(main_id, second);
+    if (!second) usleep(20000), CHECK(write(ends[1], "x", 1) == 1);
+    wait(&status), SHOW(status);
     return 0;
 }
 
-static void *accept_sigsys(void *unused) {
-    pthread_sigmask(SIG_UNBLOCK, &only_sigsys, 0);
-    main_id = gettid();
-    SHOW(outcome(syscall(SYS_pause))), SHOW(receiver == gettid());
+static void *raise_sigsys(void *unused) {
+    raise(SIGSYS), SHOW(is_pending(SIGSYS)), SHOW(arrived);
+    pthread_sigmask(SIG_UNBLOCK, &only_sigsys, 0), SHOW(arrived);
     return 0;
 }
 
@@ -204,21 +205,16 @@ CASE(blocked_sigsys) {
     raise(SIGSYS), signal(SIGSYS, SIG_IGN), SHOW(is_pending(SIGSYS));
 }
 
-CASE(blocked_sigsys_in_threads) {
+CASE(blocked_sigsys_during_calls) {
     pthread_t other;
     char byte;
     sigemptyset(&only_sigsys), sigaddset(&only_sigsys, SIGSYS);
-    handle(SIGSYS, note_receiver, 0), sigprocmask(SIG_BLOCK, &only_sigsys, 0);
+    handle(SIGSYS, count, 0), handle(SIGUSR1, count, 0), sigprocmask(SIG_BLOCK, &only_sigsys, 0);
     CHECK(pipe(ends) == 0);
-    main_id = gettid(), awaited_call = SYS_poll, pthread_create(&other, 0, send_sigsys_then_write, 0);
-    SHOW(outcome(poll(&(struct pollfd){ends[0], POLLIN}, 1, -1))), SHOW(read(ends[0], &byte, 1)), pthread_join(other, 0);
-    SHOW(sigwaitinfo(&only_sigsys, 0));
-    awaited_call = SYS_read, pthread_create(&other, 0, send_sigsys_then_write, 0);
-    SHOW(outcome(read(ends[0], &byte, 1))), pthread_join(other, 0), SHOW(sigwaitinfo(&only_sigsys, 0));
-    awaited_call = SYS_rt_sigtimedwait, pthread_create(&other, 0, send_sigsys_then_write, 0);
-    SHOW(outcome(sigwaitinfo(&only_sigsys, 0))), pthread_join(other, 0), SHOW(receiver);
-    main_id = 0, pthread_create(&other, 0, accept_sigsys, 0);
-    await_call(&main_id, SYS_pause), kill(getpid(), SIGSYS), pthread_join(other, 0);
+    if (receives_during(SYS_read, 0)) SHOW(outcome(read(ends[0], &byte, 1))), exit(is_pending(SIGSYS));
+    if (receives_during(SYS_read, SIGUSR1)) SHOW(outcome(read(ends[0], &byte, 1))), exit(arrived);
+    if (receives_during(SYS_rt_sigtimedwait, 0)) exit(sigwaitinfo(&only_sigsys, 0));
+    pthread_create(&other, 0, raise_sigsys, 0), pthread_join(other, 0);
 }
 
 static void note_value(int signal, siginfo_t *info, void *context) { arrived += info->si_value.sival_int == arrived; }
