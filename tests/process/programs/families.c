@@ -301,6 +301,17 @@ static void child_has_joined(void) {
     }
 }
 
+static char *gap;
+static void fill_gap(void) { *(char *)mmap(gap, PAGE, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED, -1, 0) = 7; }
+
+static void fork_leaves_gaps(void) {
+    CHECK(munmap(gap = mmap(NULL, PAGE, PROT_READ, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0), PAGE) == 0);
+    pthread_atfork(NULL, fill_gap, fill_gap);
+    if (fork() == 0) _exit(*gap != 7);
+    await_children();
+    CHECK(*gap == 7);
+}
+
 int main(int count, char **words) {
 #define ON(name) if (strcmp(words[1], name) == 0)
     /* This gives the executable its own copy of the variable, which the C library then uses too. */
@@ -323,6 +334,7 @@ int main(int count, char **words) {
     ON("c-library") c_library();
     ON("no-free-descriptor") no_free_descriptor();
     ON("child-has-joined") child_has_joined();
+    ON("gap") fork_leaves_gaps();
     ON("raw-clone") raw_clone();
     ON("failed-forks") failed_forks();
     ON("other-network") other_network();

@@ -44,7 +44,9 @@ def output_of(pool: Pool, *command: str) -> list[str]:
     return lines_of_program(job)
 
 
-@pytest.mark.parametrize("what", ["wipe", "early-handler", "dontfork", "constructor", "memory-file", "c-library"])
+@pytest.mark.parametrize(
+    "what", ["wipe", "early-handler", "dontfork", "constructor", "memory-file", "c-library", "gap"]
+)
 def test_program_sees_what_it_would_natively(pool, program, what):
     assert output_of(pool, program, what, str(Path(program).with_name("library"))) == ["right"]
 
