@@ -58,7 +58,7 @@ test: check  ## the checks, the unit tests, and one test on a real cluster for e
 LATER_STAGES := test-rust test-python test-fallbacks test-release test-lowest docs
 
 test-all: test  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
-	@$(MAKE) --no-print-directory $(LATER_STAGES)
+	@for stage in $(LATER_STAGES); do $(MAKE) --no-print-directory $$stage; done
 
 later-stages:
 	@echo $(LATER_STAGES)

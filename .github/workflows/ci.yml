@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [test docs, test-rust test-fallbacks, test-python, test-release test-lowest]
+        stages: [test docs test-lowest, test-rust test-fallbacks, test-python test-release]
     # The tests install Debian's packages, and need root for network namespaces, cgroups and userfaultfd.
     container:
       image: rust:1-bookworm

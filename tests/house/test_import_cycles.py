@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[2]
 PYTHON = ROOT / "python"
 CRATES = sorted(manifest.parent for manifest in (ROOT / "rust").rglob("Cargo.toml"))
 _TEST_MODULE = re.compile(r"^#\[cfg\(test\)\]\n(?:pub\S* )?mod \w+ \{.*?^\}", re.DOTALL | re.MULTILINE)
-_USE = re.compile(r"^(?:pub\S* )?use ([^;]+);", re.MULTILINE)
+_USE = re.compile(r"^(?:#\[.*\] )?(?:pub(?:\(.*?\))? )?use ([^;]+);", re.MULTILINE)
 
 Graph = dict[Path, set[Path]]
 
@@ -171,6 +171,7 @@ def test_every_form_of_use_is_seen(tmp_path: Path, line: str) -> None:
     [
         ("pub use folder::used::Item;", "", "use crate::Item;"),
         ("", "pub(crate) use used::{Other, Item};", "use super::Item;"),
+        ("", "#[cfg(unix)] pub(in crate::folder) use used::Item;", "use super::Item;"),
         ("", "use self::used::Item;", "fn call() { super::Item::new() }"),
         ("pub use folder::Renamed;", "pub use used::Item as Renamed;", "use crate::{Renamed};"),
         ("pub use folder::*;", "pub use used::*;", "use crate::Item;"),
