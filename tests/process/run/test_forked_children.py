@@ -51,6 +51,12 @@ def test_program_sees_what_it_would_natively(pool, program, what):
     assert output_of(pool, program, what, str(Path(program).with_name("library"))) == ["right"]
 
 
+def test_first_allocation_does_not_wait_for_the_loader(pool, program, tmp_path):
+    built = tmp_path / "first"
+    subprocess.run(["cc", "-pthread", "-rdynamic", PROGRAMS / "first_allocation.c", "-ldl", "-o", built], check=True)
+    assert output_of(pool, str(built), str(Path(program).with_name("library"))) == ["right"]
+
+
 @pytest.mark.parametrize("what", ["signals", "paged-stack", "early-paged-stack", "paged-forker"])
 def test_thread_may_fault_inside_the_library(pool, program, what):
     assert output_of(pool, program, what) == ["right"]

@@ -26,6 +26,8 @@ static HAS_STARTED: AtomicBool = AtomicBool::new(false);
 pub extern "C" fn once() {
     if !HAS_STARTED.swap(true, Ordering::Relaxed) {
         threads::as_ours(next_function::look_up_all);
+        // This needs the loader's lock too, which another thread may hold by the time of the first allocation.
+        other_allocator::next();
         variables::hide();
         start();
     }

@@ -59,7 +59,7 @@ pub fn next() -> Option<&'static Allocator> {
     NEXT.get().map_or_else(look_for_next, Option::as_ref)
 }
 
-/// Runs at the process's first allocation, which may precede this library's constructor.
+/// Runs when this library starts, or at an allocation before that.
 #[cold]
 fn look_for_next() -> Option<&'static Allocator> {
     if IS_LOOKING.replace(true) {
