@@ -26,7 +26,13 @@ static void *work(void *done) {
 }
 
 static int work_in_c11(void *unused) { return (long)work(unused); }
-static void work_for_timer(union sigval done) { work(done.sival_ptr); }
+
+/* The C library holds a lock while it starts this thread, and a child that was forked meanwhile would never get it. So wait for it. */
+static void work_for_timer(union sigval done) {
+    timer_t timer;
+    MUST(timer_create(CLOCK_MONOTONIC, &(struct sigevent){.sigev_notify = SIGEV_THREAD}, &timer) == 0 && timer_delete(timer) == 0);
+    work(done.sival_ptr);
+}
 
 static int work_without_c_library(void *sum) {
     *(uint64_t *)sum = digest();
