@@ -10,7 +10,7 @@ import pytest
 
 from tests.process.conftest import DEADLINE_S
 from tests.process.manual.test_documentation import ROOT
-from tests.process.manual.test_originals import EXAMPLES
+from tests.process.manual.transcripts import steps_of
 from weft.cli.demo.crew import Crew
 
 pytestmark = pytest.mark.process
@@ -37,17 +37,18 @@ def start_coordinator(crew: Crew, variables: dict[str, str]) -> str:
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
-@pytest.mark.parametrize("system", ["DSDN coordinator", "orchestratord node registry", "Endpoint exchange"])
+@pytest.mark.parametrize("system", ["DSDN coordinator", "orchestratord", "Exchange endpoints"])
 def test_example_of_original_system_runs(system: str, crew: Crew, unbuilt: dict[str, str]) -> None:
-    [(_, script)] = EXAMPLES[system]
-    start, _, requests = script.partition(" &\n")
-    settings = dict(word.split("=") for word in start.splitlines()[-1].split() if "=" in word)
-    url = start_coordinator(crew, unbuilt | settings)
-    *before, last = requests.replace("localhost:8080", url).replace("localhost:8000", url).splitlines()
-
-    run({}, "sh", "-ec", "\n".join(before)).check_returncode()
-
-    assert last.split("# prints ")[1] in run({}, "sh", "-c", last).stdout
+    introduction, *sections = (ROOT / "docs" / "guide" / "originals.md").read_text().split("\n## ")
+    functions = "".join(step.typed for step in steps_of(introduction))
+    steps = list(steps_of(next(one for one in sections if system in one.partition("\n")[0])))
+    [start] = [step.typed for step in steps if "weft coordinator" in step.typed]
+    url = start_coordinator(crew, unbuilt | dict(word.split("=") for word in start.split() if "=" in word))
+    requests = [step for step in steps if step.shown]
+    assert requests
+    for step in requests:
+        command = step.typed.replace("localhost:8080", url).replace("localhost:8000", url)
+        assert step.matches(run({}, "sh", "-c", functions + command).stdout), command
 
 
 def test_http_client_works(crew: Crew, unbuilt: dict[str, str]) -> None:

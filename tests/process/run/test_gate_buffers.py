@@ -23,7 +23,7 @@ pytestmark = [
 ]
 
 OUTSIDE_THE_TABLE = {
-    *("rt_sigaction", "rt_sigprocmask", "sigaltstack"),
+    *("rt_sigaction", "rt_sigprocmask", "rt_sigpending", "sigaltstack"),
     *("clone", "clone3", "set_tid_address", "set_robust_list", "rseq"),
 }
 """The gate has code for the buffers of these calls."""
