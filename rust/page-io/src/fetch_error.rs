@@ -10,7 +10,7 @@ pub struct FetchError {
     pub node: String,
     /// A stable code for programs, from the list that all native errors share ("timed_out", "extent_lost", …).
     pub code: &'static str,
-    /// What happened, worded as the end of a sentence.
+    /// The cause, as the last part of an error message.
     pub detail: String,
     /// Whether a later retry may succeed.
     pub temporary: bool,

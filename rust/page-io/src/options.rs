@@ -26,7 +26,7 @@ pub struct IoOptions {
     /// How long a fault loop polls for a fault or a reply before it sleeps, as long as recent waits were that short. Zero
     /// sleeps at once. Ignored on one CPU.
     pub spin: Duration,
-    /// Whether pages that leave the window are compressed, and stay in a part of its local memory while there is room. By
+    /// Whether evicted pages are compressed, and kept in a part of the local memory while that has free space. By
     /// default they do, unless the variable `WEFT_COMPRESSED_TIER` is `off`.
     pub compresses: bool,
     /// Whether they are compressed even where sending them is faster, which saves bandwidth and lenders' memory. By default

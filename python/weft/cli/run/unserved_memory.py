@@ -20,7 +20,7 @@ _PROCESSES: Final = Path("/proc")
 
 
 def find_unserved(local_bytes: int, snapshot: Snapshot) -> str | None:
-    """A sentence about a process that has far more than `local_bytes` here; None if there is none."""
+    """A warning about a process with far more than `local_bytes` resident; None if there is none."""
     # In a small cgroup, the warning must come before the OOM kill, which may include `weft run`.
     nearly_all_bytes = max(footprint_bytes(local_bytes), measure_memory().total_bytes * 3 // 4)
     most_bytes = min(_TIMES_OF_SHARE * local_bytes + _OWN_BYTES_MAX, nearly_all_bytes)

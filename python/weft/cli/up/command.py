@@ -264,7 +264,7 @@ def start_in_background(directory: Path) -> None:
     arguments = ("up", "--foreground", "--ready-fd", str(writing))
     with open(reading, "rb") as ready:  # noqa: PTH123 - it is a descriptor.
         try:
-            # The process is meant to outlive this one, so Python's warning that nobody waits for it is wrong.
+            # The process is meant to outlive this one, so Python's warning that it is still running is wrong.
             with warnings.catch_warnings(action="ignore", category=ResourceWarning):
                 subprocess.Popen(  # noqa: S603 - this Python and this program
                     [*scope, sys.executable, "-P", "-m", "weft.cli", *arguments],

@@ -1,6 +1,6 @@
 //! Keeps a SIGSYS pending while the program blocks it. The kernel cannot, because the gate's traps need that signal unblocked.
 //!
-//! As in the kernel, there is room for one that was sent to the thread, and one for the process. The process is stopped where only
+//! As in the kernel, one that was sent to the thread can be pending, and one for the process. The process exits where only
 //! the kernel could pass the signal on: to another thread, to a `signalfd`, or to the next program.
 
 use std::sync::atomic::{AtomicBool, Ordering};
