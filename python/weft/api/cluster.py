@@ -115,8 +115,22 @@ class ClusterDestroyedBody(msgspec.Struct, frozen=True, kw_only=True):
     cluster_name: str
 
 
-class MetricsBody(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster's resources and page faults. The last three fields are 0.0 if no faults were reported."""
+class HotPageInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """A page of a range, in units of 4 KiB, with the sums of its members' reports. `heat` is in faults per second."""
+
+    range_id: str
+    page: int
+    owner_node: int | None
+    heat: float
+    remote_faults: int
+    owner_changes: int
+
+
+class MetricsBody(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The cluster's resources and page faults. The fault statistics are 0.0 if no faults were reported.
+
+    `hot_pages` are the 16 pages of each range with the most remote faults. The field is omitted if there are none.
+    """
 
     cluster_name: str
     total_nodes: int
@@ -126,12 +140,14 @@ class MetricsBody(msgspec.Struct, frozen=True, kw_only=True):
     remote_fault_rate: float
     remote_miss_ratio: float
     avg_fault_latency_us: float
+    hot_pages: list[HotPageInfo] = []
 
 
 class PageQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """The region of the address. Without it, no page is found."""
+    """The region of the address, or the name or id of its range. The default is the cluster's only range."""
 
     region: str | None = None
+    range: str | None = None
 
 
 class PageBody(msgspec.Struct, frozen=True, kw_only=True):
@@ -140,6 +156,9 @@ class PageBody(msgspec.Struct, frozen=True, kw_only=True):
     The other fields are about the page's extent. `heat` is the number of reads over the network per second,
     `access_count` the number of such reads by programs that have the region attached, and `migration_count` how often
     the extent was copied to another node since the coordinator started.
+
+    The owner of a page in a range is known only while a pager reports it among its hottest pages. There, `heat` is the
+    number of remote faults per second, `access_count` equals `remote_faults`, and `migration_count` `owner_changes`.
     """
 
     gpa: str
@@ -148,6 +167,9 @@ class PageBody(msgspec.Struct, frozen=True, kw_only=True):
     heat: float = 0.0
     access_count: int = 0
     migration_count: int = 0
+    range_id: str | None = None
+    remote_faults: int = 0
+    owner_changes: int = 0
 
 
 RoleInCluster = Literal["writer", "follower", "stopping"]
@@ -288,7 +310,7 @@ CLUSTER: Final[tuple[Route, ...]] = (
         operation="show_page",
         method="GET",
         path="/pages/{gpa}",
-        summary="The node that holds a page of a region.",
+        summary="The node that holds a page of a region, or owns a page of a range.",
         family=Family.CLUSTER,
         query=PageQuery,
         reply=PageBody,

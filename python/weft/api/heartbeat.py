@@ -6,7 +6,17 @@ import msgspec
 from msgspec import Meta
 
 from weft.api.engine_nodes import PoolBody, PoolIdText
-from weft.api.fields import Count, IncarnationText, NodeIdText, ObjectHashText, RegionIdText, Sentence, Text, WaitMs
+from weft.api.fields import (
+    Count,
+    IncarnationText,
+    NodeIdNumber,
+    NodeIdText,
+    ObjectHashText,
+    RegionIdText,
+    Sentence,
+    Text,
+    WaitMs,
+)
 from weft.api.nodes import StatsBody
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
@@ -29,6 +39,10 @@ PROTECTIONS: Final = ("", "none", "checksums", "tls")
 """How a node protects its TCP connections, by the value of its counter `protection`. Earlier versions do not say."""
 OBJECT_REPORTS_MAX: Final = 1_024
 """Objects that one heartbeat reports on, about 120 KB. The others follow in the next."""
+HOT_PAGES_MAX: Final = 16
+"""Pages in one heartbeat, and pages of each range in the metrics."""
+HOT_PAGE_BYTES: Final = 4_096
+"""The unit of their page numbers, whatever the page size of the machine or the range."""
 
 
 class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -122,6 +136,19 @@ class Lending(msgspec.Struct, frozen=True, kw_only=True):
     avoided: int = 0
 
 
+class HotPage(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A pager's own counts for a page of its range since it started, and the owner that it last saw.
+
+    `page` is the offset in the range, in units of 4 KiB.
+    """
+
+    range_id: Text
+    page: Count
+    remote_faults: Count
+    owner_changes: Count
+    owner: NodeIdNumber | None = None
+
+
 class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """What a node reports. `extents` is always the complete list.
 
@@ -130,7 +157,8 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     `peers` are a few of its peers, those with the most bytes moved first. `unreachable` are those of them that it could
     not reach; None means that it did not try. `stats` is the machine's load. `counters`
-    only grow during one incarnation. `caches` has the counts of each cache that the node holds, by its id.
+    only grow during one incarnation. `caches` has the counts of each cache that the node holds, by its id. `hot_pages`
+    are a pager's pages with the most remote faults.
 
     `seats` is set if `pools` is not the complete list, because that would not fit into one heartbeat. It names all
     pools; for those without a description, the one from an earlier heartbeat is still valid.
@@ -148,6 +176,7 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     stats: StatsBody | None = None
     store: StoreReport | None = None
     caches: Annotated[dict[Count, CacheCounts], Meta(max_length=REPORT_COUNT_MAX)] | None = None
+    hot_pages: Annotated[list[HotPage], Meta(max_length=HOT_PAGES_MAX)] = []
 
 
 class BeatBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -20,6 +20,7 @@ from weft.api.nodes import NODES
 from weft.api.objects import OBJECTS
 from weft.api.overview import OVERVIEW
 from weft.api.placement import PLACEMENT
+from weft.api.ranges import RANGES
 from weft.api.receipts import RECEIPTS
 from weft.api.regions import REGIONS
 from weft.api.route import Route
@@ -36,6 +37,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *NODES,
     *ENDPOINTS,
     *HEARTBEAT,
+    *RANGES,
     *REGIONS,
     *ARRAYS,
     *ENGINE_NODES,

@@ -30,6 +30,7 @@ from weft.coordinator.handlers.nodes import NodeHandlers
 from weft.coordinator.handlers.objects import ObjectHandlers
 from weft.coordinator.handlers.overview import OverviewHandlers
 from weft.coordinator.handlers.placement import JobHandlers, PlacementHandlers
+from weft.coordinator.handlers.ranges import RangeHandlers
 from weft.coordinator.handlers.receipts import ReceiptHandlers
 from weft.coordinator.handlers.regions import RegionHandlers
 from weft.coordinator.handlers.secret import SecretHandlers
@@ -42,6 +43,7 @@ from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
 from weft.coordinator.liveness.leases import Leases
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
+from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.liveness.replay_guard import ReplayGuard
@@ -196,6 +198,7 @@ class Coordinator:
         )
         self._beats = Heartbeats(self.writer, self._clock, self._changes, timeouts, self.stall_detector)
         self._reachability = Reachability(self.writer, self._beats, self._changes, self._clock)
+        self._heat = PageHeat(self.writer, self._beats, self._clock, self.metrics)
         self.stall_detector.on_stopped(self._leases.discount)
         self._roster = Roster(self._beats.verdict)
 
@@ -412,6 +415,7 @@ class Coordinator:
             self.object_repair.on_merged,
             self.sweep.on_merged,
             self._observations.on_merged,
+            self._heat.on_merged,
             self._jobs.on_merged,
             self._replays.on_merged,
             self.bindings.on_merged,
@@ -573,14 +577,16 @@ class Coordinator:
                 self._distances,
                 reachability,
                 caches,
+                self._heat,
                 self.rotation,
                 self.metrics,
             ),
-            MetricsHandlers(writer, beats, faults, self._totals, self.metrics),
+            MetricsHandlers(writer, beats, faults, self._totals, self._heat, self.metrics),
             NameHandlers(writer, self.object_repair),
             ObjectHandlers(writer, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
-            RegionHandlers(writer, beats, self._lapsed, reachability, faults, self._extents, changes),
+            RegionHandlers(writer, beats, self._lapsed, reachability, faults, self._extents, changes, self._heat),
+            RangeHandlers(writer),
             *(layers, receipts, caches, self._overview, self.coordinators, self.rotation),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),
         )

@@ -22,6 +22,7 @@ from weft.api.names import NameBody, NameInfo, NameList, NameRemoved
 from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody, NodeStanding
 from weft.api.objects import OBJECT_LIST_MAX, ObjectBody, ObjectInfo, ObjectList, ObjectTargets, ReplicaBody
 from weft.api.overview import OverviewPart
+from weft.api.ranges import JoinRangeBody, RangeInfo
 from weft.api.regions import (
     ATTACH_MS_MAX,
     AttachmentBody,
@@ -144,6 +145,18 @@ class CoordinatorApi:
         """The endpoint records of all nodes. With `since`, only later changes, if the coordinator still knows them."""
         query: dict[str, str | int] = {} if since is None else {"since": since.version, "source": since.source}
         return self._ask("list_endpoints", EndpointList, patience_s, query=query)
+
+    def join_range(self, body: JoinRangeBody, patience_s: float | None = None) -> Flow[RangeInfo]:
+        """Append a pager to its range. Raises RouteNotFound if the coordinator's version has no ranges."""
+        return self._ask("join_range", RangeInfo, patience_s, body=body)
+
+    def get_range(self, range_id: str, patience_s: float | None = None) -> Flow[RangeInfo]:
+        """The members of a range. A follower may answer, whose `newest` shows how recent its list is."""
+        return self._ask("get_range", RangeInfo, patience_s, range_id)
+
+    def leave_range(self, range_id: str, serial: int, patience_s: float | None = None) -> Flow[RangeInfo]:
+        """Remove a member from a range, if it is still there."""
+        return self._ask("leave_range", RangeInfo, patience_s, range_id, str(serial))
 
     def beat(self, node_id: str, body: BeatBody, patience_s: float | None = None) -> Flow[BeatReply]:
         """Send a heartbeat and wait for news about what the node should hold."""

@@ -128,6 +128,7 @@ def apply_cluster_destroyed(draft: Draft, event: ClusterDestroyed) -> None:  # n
     draft.attachments.clear()
     draft.objects.clear()
     draft.caches.clear()
+    draft.ranges.clear()
     draft.names.clear()
     draft.name_counts.clear()
     draft.holdings.clear()

@@ -23,6 +23,7 @@ from weft.core import (
     workload_scheduler,
 )
 from weft.core import object as objects
+from weft.core import range as ranges
 from weft.core.decision_context import DecisionContext
 from weft.core.state import Draft, View
 from weft.model import commands, events
@@ -73,6 +74,8 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
     commands.SetCacheLenders: cache.decide_set_cache_lenders,
     commands.ClearCache: cache.decide_clear_cache,
     commands.DeleteCache: cache.decide_delete_cache,
+    commands.JoinRange: ranges.decide_join_range,
+    commands.LeaveRange: ranges.decide_leave_range,
     commands.BanMachine: node.decide_ban_machine,
     commands.PresentKey: node.decide_present_key,
     commands.AdvanceRotation: access.decide_advance_rotation,
@@ -126,6 +129,8 @@ APPLICATIONS: Final[dict[type, Callable[[Draft, Any], None]]] = {
     events.ObjectUnnamed: object_names.apply_object_unnamed,
     events.CacheDefined: cache.apply_cache_defined,
     events.CacheDeleted: cache.apply_cache_deleted,
+    events.RangeJoined: ranges.apply_range_joined,
+    events.RangeLeft: ranges.apply_range_left,
     events.MachineBanned: access.apply_machine_banned,
     events.MachineReadmitted: access.apply_machine_readmitted,
     events.RotationAdvanced: access.apply_rotation_advanced,

@@ -11,6 +11,7 @@ from weft.core.access import check_admitted, machine_of, record_node_key
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import lose_holdings, mark_endpoints_changed
 from weft.core.object import lose_replicas
+from weft.core.range_members import remove_members
 from weft.core.silent_nodes import Signal, Standing, status_after, step
 from weft.core.state import Draft, View
 from weft.model.access import MACHINES_MAX, KnownKey
@@ -250,6 +251,7 @@ def apply_node_removed(draft: Draft, event: NodeRemoved) -> None:
     draft.nodes.remove(event.node_id)
     lose_holdings(draft, event.node_id, f"node {event.node_id} was removed")
     lose_replicas(draft, node)
+    remove_members(draft, event.node_id)
     if event.node_id in draft.endpoints:
         draft.endpoints.remove(event.node_id)
         mark_endpoints_changed(draft)

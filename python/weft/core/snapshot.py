@@ -27,6 +27,7 @@ from weft.model.ids import AttachmentId, Generation, NodeId, Position, RegionId
 from weft.model.node import Node
 from weft.model.object import ObjectHash, StoredObject
 from weft.model.object_name import NamedObject, ObjectName
+from weft.model.range import Range, RangeId
 from weft.model.receipt import Claim, Committee, SignedRun
 from weft.model.region import Region
 from weft.model.scheduling import SchedulerConfig
@@ -48,8 +49,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The state at a position. Rows are sorted by key, so equal states give equal snapshots.
 
     `terms` says where the last terms began, which identifies the log that the snapshot belongs to. Snapshots of earlier
-    versions lack `terms`, `generations`, committees, receipts, `names`, `caches` and `machines`, and earlier versions
-    ignore these fields, so the format number is the same.
+    versions lack `terms`, `generations`, committees, receipts, `names`, `caches`, `machines` and ranges, and earlier
+    versions ignore these fields, so the format number is the same.
     """
 
     format: int = FORMAT
@@ -77,6 +78,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     names: tuple[tuple[ObjectName, NamedObject], ...] = ()
     caches: tuple[tuple[CacheName, CacheRecord], ...] = ()
     machines: tuple[tuple[NodeId, MachineRecord], ...] = ()
+    ranges: tuple[tuple[RangeId, Range], ...] = ()
+    range_serial: int = 0
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Snapshot)
@@ -96,6 +99,8 @@ def capture(state: State) -> State:
     _copy(state.names, held.names)
     _copy(state.caches, held.caches)
     _copy(state.machines, held.machines)
+    _copy(state.ranges, held.ranges)
+    held.range_serial = state.range_serial
     _copy(state.name_counts, held.name_counts)
     _copy(state.holdings, held.holdings)
     _copy(state.publishers, held.publishers)
@@ -133,6 +138,8 @@ def describe(held: State, answered: Iterable[Answered] = ()) -> Snapshot:
         names=tuple(sorted(held.names.items())),
         caches=tuple(sorted(held.caches.items())),
         machines=tuple(sorted(held.machines.items())),
+        ranges=tuple(sorted(held.ranges.items())),
+        range_serial=held.range_serial,
     )
 
 
@@ -151,6 +158,8 @@ def restore(snapshot: Snapshot) -> State:
     state.objects.rows.update(snapshot.objects)
     state.caches.rows.update(snapshot.caches)
     state.machines.rows.update(snapshot.machines)
+    state.ranges.rows.update(snapshot.ranges)
+    state.range_serial = snapshot.range_serial
     state.names.rows.update(snapshot.names)
     state.name_counts.rows.update(Counter(named.object_hash for _, named in snapshot.names))
     state.holdings.rows.update(snapshot.holdings)

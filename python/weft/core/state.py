@@ -29,6 +29,7 @@ from weft.model.ids import AttachmentId, ClusterId, Generation, NodeId, Position
 from weft.model.node import Node
 from weft.model.object import ObjectHash, StoredObject
 from weft.model.object_name import NamedObject, ObjectName
+from weft.model.range import Range, RangeId
 from weft.model.receipt import Claim, Committee, SignedRun
 from weft.model.region import Region
 from weft.model.scheduling import SchedulerConfig
@@ -227,6 +228,8 @@ class State:
         "nodes",
         "objects",
         "publishers",
+        "range_serial",
+        "ranges",
         "receipt_marks",
         "region_ids",
         "regions",
@@ -247,6 +250,8 @@ class State:
         self.attachments = Rows[AttachmentId, Attachment]()
         self.objects = Rows[ObjectHash, StoredObject]()
         self.caches = Rows[CacheName, CacheRecord]()
+        self.ranges = Rows[RangeId, Range]()
+        self.range_serial = 0
         self.machines = Rows[NodeId, MachineRecord]()
         self.names = Rows[ObjectName, NamedObject]()
         self.name_counts = Rows[ObjectHash, int]()
@@ -280,6 +285,8 @@ class State:
         self.attachments.take_in(draft.attachments)
         self.objects.take_in(draft.objects)
         self.caches.take_in(draft.caches)
+        self.ranges.take_in(draft.ranges)
+        self.range_serial = draft.range_serial
         self.machines.take_in(draft.machines)
         self.names.take_in(draft.names)
         self.name_counts.take_in(draft.name_counts)
@@ -323,6 +330,8 @@ class Draft:
         "objects",
         "position",
         "publishers",
+        "range_serial",
+        "ranges",
         "receipt_marks",
         "region_ids",
         "regions",
@@ -349,6 +358,8 @@ class Draft:
         self.attachments = Overlay(state.attachments)
         self.objects = Overlay(state.objects)
         self.caches = Overlay(state.caches)
+        self.ranges = Overlay(state.ranges)
+        self.range_serial = state.range_serial
         self.machines = Overlay(state.machines)
         self.names = Overlay(state.names)
         self.name_counts = Overlay(state.name_counts)
@@ -405,6 +416,8 @@ def state_digest(state: State) -> Digest:
             ("nodes", sorted(state.nodes.items())),
             ("objects", sorted(state.objects.items())),
             ("publishers", sorted(state.publishers.items())),
+            ("range_serial", [("newest", state.range_serial)] if state.range_serial else []),
+            ("ranges", sorted(state.ranges.items())),
             ("regions", sorted(state.regions.items())),
             ("runs", sorted(state.runs.items())),
             ("singles", singles),

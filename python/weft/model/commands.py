@@ -17,6 +17,7 @@ from weft.model.ids import AttachmentId, Incarnation, NodeId, RegionId, RegionNa
 from weft.model.node import EngineHost, NodeDescription, StorageHost
 from weft.model.object import ObjectHash
 from weft.model.object_name import FileAttributes, ObjectName
+from weft.model.range import RangeId, RangeKey
 from weft.model.receipt import Committee, SignedRun
 from weft.model.region import Replica
 from weft.model.scheduling import Weights
@@ -360,6 +361,23 @@ class DeleteCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     name: CacheName
 
 
+class JoinRange(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Append a pager to a range."""
+
+    key: RangeKey
+    node_id: NodeId
+    incarnation: Incarnation
+    host: str
+    port: int
+
+
+class LeaveRange(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Remove a member from a range."""
+
+    range_id: RangeId
+    serial: int
+
+
 class BanMachine(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Remove a node. If it is a `weft node`, keep it out, even if it has left already."""
 
@@ -424,6 +442,8 @@ Command = (
     | SetCacheLenders
     | ClearCache
     | DeleteCache
+    | JoinRange
+    | LeaveRange
     | BanMachine
     | PresentKey
     | AdvanceRotation

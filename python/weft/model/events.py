@@ -21,6 +21,7 @@ from weft.model.ids import AttachmentId, ClusterId, Generation, Incarnation, Nod
 from weft.model.node import EngineHost, Machine, NodeDescription, StorageHost
 from weft.model.object import ObjectHash
 from weft.model.object_name import FileAttributes, ObjectName
+from weft.model.range import RangeId, RangeKey, RangeMember
 from weft.model.receipt import Claim, Committee, SignedRun
 from weft.model.region import Layout, Replica
 from weft.model.scheduling import Weights
@@ -343,6 +344,20 @@ class CacheDeleted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     name: CacheName
 
 
+class RangeJoined(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A pager joined a range."""
+
+    key: RangeKey
+    member: RangeMember
+
+
+class RangeLeft(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A member left its range, was replaced by a later incarnation, or made room for another range."""
+
+    range_id: RangeId
+    serial: int
+
+
 class MachineBanned(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """An operator removed a machine. Its node does not rejoin by itself."""
 
@@ -404,6 +419,8 @@ Event = (
     | ObjectUnnamed
     | CacheDefined
     | CacheDeleted
+    | RangeJoined
+    | RangeLeft
     | MachineBanned
     | MachineReadmitted
     | RotationAdvanced

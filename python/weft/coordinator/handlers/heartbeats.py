@@ -9,6 +9,7 @@ from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers, outcome_of
 from weft.coordinator.handlers.secret import SecretHandlers
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
+from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.extent_replicas import Extents
@@ -43,6 +44,7 @@ class HeartbeatHandlers:
     _distances: Distances
     _reachability: Reachability
     _caches: CacheHandlers
+    _heat: PageHeat
     _rotation: SecretHandlers
     metrics: Metrics
 
@@ -74,6 +76,7 @@ class HeartbeatHandlers:
         await self._writer.skip_generations(body.generation)
         self._reachability.see(node_id, seen.unreachable, reached=self._distances.see(node_id, seen.peers))
         self._caches.take_report(node_id, body)
+        self._heat.take_report(node_id, seen.hot_pages)
         await self._extents.take_report(node_id, report)
         if seen.stats is not None:
             self._observations.store_stats(node_id, body_to_stats(seen.stats))

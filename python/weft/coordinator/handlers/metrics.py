@@ -10,6 +10,7 @@ from functools import partial
 from weft.api.cluster import MetricsBody
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats, LastHeartbeat
+from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.scheduling.cluster_totals import Totals
 from weft.coordinator.writer.writer import Writer
 from weft.core.cluster import existing_cluster
@@ -20,7 +21,7 @@ from weft.telemetry import PROMETHEUS_TYPE, Metrics
 WRITER_ONLY = (
     *("orchd_nodes", "orchd_node_heartbeat_age_ms", "orchd_pool_", "weft_engines", "weft_placements"),
     *("weft_node_", "weft_nodes_silent", "weft_lent_bytes", "weft_corrupted_connections", "weft_cache_"),
-    *("weft_regions_", "weft_jobs_failed", "weft_attached_", "weft_remote_"),
+    *("weft_regions_", "weft_jobs_failed", "weft_attached_", "weft_remote_", "weft_range_page_"),
     *("weft_objects_restless", "weft_copies_planned"),
 )
 """Prefixes of the gauges that depend on heartbeats and reports. A follower would show a healthy, idle cluster, and a
@@ -36,11 +37,14 @@ _LOCAL_MEMORY = {
 class MetricsHandlers:
     """Handles GET /metrics, and registers the gauges that are computed from the state."""
 
-    def __init__(self, writer: Writer, beats: Heartbeats, faults: Faults, totals: Totals, metrics: Metrics) -> None:
+    def __init__(
+        self, writer: Writer, beats: Heartbeats, faults: Faults, totals: Totals, heat: PageHeat, metrics: Metrics
+    ) -> None:
         self._writer = writer
         self._beats = beats
         self._faults = faults
         self._totals = totals
+        self._heat = heat
         self._metrics = metrics
         # Not `writer.state` once and for all: a snapshot replaces it at the start.
         metrics.gauge("weft_log_position", "The last merged position of the log.", lambda: writer.state.marks.position)
@@ -85,6 +89,7 @@ class MetricsHandlers:
             remote_fault_rate=self._rate(),
             remote_miss_ratio=self._miss_ratio(),
             avg_fault_latency_us=self._mean_us(),
+            hot_pages=self._heat.hottest(),
         )
 
     def _rate(self) -> float:

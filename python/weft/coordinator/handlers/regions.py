@@ -10,6 +10,7 @@ from weft.api.regions import ATTACH_MS_MAX, RegionDeleting, RegionInfo, RegionLi
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
+from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.extent_replicas import Extents
 from weft.coordinator.writer.changes import Changes
@@ -20,7 +21,7 @@ from weft.core.node import existing_node
 from weft.core.region import can_lend, existing_region, living_holders
 from weft.core.state import View
 from weft.model.commands import DeleteRegion, PlanRegion, SealRegion, UnsealRegion
-from weft.model.errors import CapacityExceeded, LenderSilent
+from weft.model.errors import CapacityExceeded, InvalidField, LenderSilent
 from weft.model.events import RegionPlanned
 from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name, refuse_dot_segment, spell_node_id
 from weft.model.region import ExtentHeat, Region, RegionState, locate
@@ -42,6 +43,7 @@ class RegionHandlers:
     _faults: Faults
     _extents: Extents
     _changes: Changes
+    _heat: PageHeat
 
     async def plan_region(self, call: Call) -> RegionInfo:
         """POST /regions."""
@@ -100,7 +102,9 @@ class RegionHandlers:
         state, address = self._writer.state, parse_address(call.path["gpa"])
         existing_cluster(state)
         if call.query.region is None:
-            return PageBody(gpa=hex(address), region=None, owner_node=None)
+            return self._heat.describe(address, call.query.range)
+        if call.query.range is not None:
+            raise InvalidField("a page is in a region or in a range; give only one of the two", field="range")
         region = existing_region(state, parse_region_name(call.query.region, "region"))
         if address >= region.size_bytes:
             return PageBody(gpa=hex(address), region=region.name, owner_node=None)

@@ -12,6 +12,7 @@ from weft.serve import Call, Handler
 
 FROM_STATE: Final = frozenset(
     {
+        "get_range",
         "list_endpoints",
         "list_names",
         "list_objects",
