@@ -1,20 +1,28 @@
-//! Records which node owns each page of one window. This is a local view that only this process changes.
+//! Records which node owns each page of one window.
 //!
-//! An untouched page is [`Owner::Unknown`], and the first touch claims it. Announcing a claim to other nodes takes a
-//! message to the page's home node, which is not sent here. Reads and claims take no lock, because fault threads make
-//! them.
+//! The table is this process's own: it has the pages that the process has touched, and the owners that the program has set.
+//! If the window is part of a shared range, an [`Authority`] answers for all other pages. The table takes no lock, because
+//! fault threads use it.
 
+use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use crate::page_bits::runs_in;
 
 /// Pages whose entries are allocated together when the first of them gets an owner: 2 KiB of directory for 2 MiB of
 /// window.
 const CHUNK_PAGES: u64 = 512;
+/// The same for chunks: 12 KiB for 1 GiB.
+const GROUP_CHUNKS: u64 = 512;
+const GROUP_PAGES: u64 = GROUP_CHUNKS * CHUNK_PAGES;
 
 const UNKNOWN: u32 = 0;
-const LOCAL: u32 = 1;
-/// Node `n` is stored as `n + 2`.
-const REMOTE_FIRST: u32 = 2;
+/// This process has touched the page, or the program has set it as the owner.
+const TOUCHED: u32 = 1;
+const LOCAL: u32 = 2;
+/// Node `n` is stored as `n + 3`.
+const REMOTE_FIRST: u32 = 3;
 /// Largest node number that fits.
 const NODE_MAX: u32 = u32::MAX - REMOTE_FIRST;
 
@@ -29,22 +37,38 @@ pub enum Owner {
     Remote(u32),
 }
 
-type Chunk = Box<[AtomicU32]>;
+/// What a directory consults besides its table. Its calls may wait for the network, so fault threads never make them.
+pub trait Authority: Send + Sync + std::fmt::Debug {
+    /// The owner of a page in the shared range; `None` if there is no range.
+    fn get_owner(&self, page: u64) -> Option<Owner>;
+    /// Whether a claim in the shared range has succeeded; `None` if there is no range.
+    fn claim_page(&self, page: u64) -> Option<bool>;
+    /// The program is about to set the owner of a page.
+    fn before_set_owner(&self, owner: Owner);
+}
 
-/// Maps page numbers to owners, for the pages of one window. It is sparse: unclaimed parts cost sixteen bytes for each
-/// 2 MiB.
+type Chunk = Box<[AtomicU32]>;
+type Group = Box<[OnceLock<Chunk>]>;
+
+/// Maps page numbers to owners, for the pages of one window. It is sparse: unclaimed parts cost 24 bytes for each GiB.
 #[derive(Debug)]
 pub struct PageDirectory {
-    chunks: Box<[OnceLock<Chunk>]>,
+    groups: Box<[OnceLock<Group>]>,
     pages: u64,
     known: AtomicU64,
+    authority: OnceLock<Box<dyn Authority>>,
 }
 
 impl PageDirectory {
     /// A directory for pages `0..pages`, all unknown.
     pub fn new(pages: u64) -> Self {
-        let chunks = (0..pages.div_ceil(CHUNK_PAGES)).map(|_| OnceLock::new()).collect();
-        Self { chunks, pages, known: AtomicU64::new(0) }
+        let groups = (0..pages.div_ceil(GROUP_PAGES)).map(|_| OnceLock::new()).collect();
+        Self { groups, pages, known: AtomicU64::new(0), authority: OnceLock::new() }
+    }
+
+    /// Sets the authority, unless there is one.
+    pub fn consult(&self, authority: Box<dyn Authority>) {
+        let _ = self.authority.set(authority);
     }
 
     /// The number of pages it covers.
@@ -54,16 +78,43 @@ impl PageDirectory {
 
     /// The owner of `page`; unknown for a page outside the window.
     pub fn get_owner(&self, page: u64) -> Owner {
-        let chunk = self.chunks.get((page / CHUNK_PAGES) as usize).and_then(OnceLock::get);
-        chunk.map_or(Owner::Unknown, |chunk| decode(chunk[(page % CHUNK_PAGES) as usize].load(Ordering::Acquire)))
+        let authority = self.authority.get().filter(|_| page < self.pages && !self.is_set(page));
+        authority.and_then(|authority| authority.get_owner(page)).unwrap_or_else(|| self.entry(page))
     }
 
-    /// First touch: makes an unknown page local. Returns whether this call did so.
+    /// Makes a page without an owner local. Returns whether this call did so.
     ///
     /// # Panics
     /// If `page` is outside the window.
     pub fn claim_page(&self, page: u64) -> bool {
-        let claimed = self.slot(page).compare_exchange(UNKNOWN, LOCAL, Ordering::AcqRel, Ordering::Acquire).is_ok();
+        let authority = self.authority.get().filter(|_| page < self.pages && !self.is_set(page));
+        authority.and_then(|authority| authority.claim_page(page)).unwrap_or_else(|| self.touch(page))
+    }
+
+    /// What the table says of `page`. A page that this process has touched is local, even if it is a copy.
+    pub fn entry(&self, page: u64) -> Owner {
+        decode(self.load(page))
+    }
+
+    /// Whether the program has set the owner of `page`, which overrides the shared range.
+    pub fn is_set(&self, page: u64) -> bool {
+        self.load(page) > TOUCHED
+    }
+
+    /// The runs of pages whose entries match, ascending. Unknown pages never do.
+    pub fn runs(&self, matches: impl Fn(Owner) -> bool) -> Vec<Range<u64>> {
+        let groups = (0..).zip(&self.groups).filter_map(|(index, group)| Some((index * GROUP_CHUNKS, group.get()?)));
+        let chunks = groups.flat_map(|(first, group)| (first..).zip(group).filter(|(_, chunk)| chunk.get().is_some()));
+        let pages = chunks.flat_map(|(chunk, _)| chunk * CHUNK_PAGES..(chunk + 1) * CHUNK_PAGES);
+        runs_in(pages.filter(|page| self.load(*page) != UNKNOWN && matches(self.entry(*page))))
+    }
+
+    /// Enters an unknown page as local, in this table only. Returns whether this call did so.
+    ///
+    /// # Panics
+    /// If `page` is outside the window.
+    pub fn touch(&self, page: u64) -> bool {
+        let claimed = self.slot(page).compare_exchange(UNKNOWN, TOUCHED, Ordering::AcqRel, Ordering::Acquire).is_ok();
         if claimed {
             self.known.fetch_add(1, Ordering::Relaxed);
         }
@@ -73,8 +124,18 @@ impl PageDirectory {
     /// Sets the owner of `page`, replacing any previous one.
     ///
     /// # Panics
-    /// If `page` is outside the window, or the node's number is one of the two largest 32-bit numbers.
+    /// If `page` is outside the window, or the node's number is one of the three largest 32-bit numbers, or the range is
+    /// coherent.
     pub fn set_owner(&self, page: u64, owner: Owner) {
+        self.authority.get().into_iter().for_each(|authority| authority.before_set_owner(owner));
+        self.set_entry(page, owner);
+    }
+
+    /// The same, without telling the authority.
+    ///
+    /// # Panics
+    /// As there.
+    pub fn set_entry(&self, page: u64, owner: Owner) {
         let before = self.slot(page).swap(encode(owner), Ordering::AcqRel);
         match (before == UNKNOWN, owner == Owner::Unknown) {
             (true, false) => drop(self.known.fetch_add(1, Ordering::Relaxed)),
@@ -83,14 +144,22 @@ impl PageDirectory {
         }
     }
 
-    /// The number of pages with an owner.
+    /// The number of pages in the table.
     pub fn page_count(&self) -> u64 {
         self.known.load(Ordering::Relaxed)
     }
 
+    fn load(&self, page: u64) -> u32 {
+        let group = self.groups.get((page / GROUP_PAGES) as usize).and_then(OnceLock::get);
+        let chunk = group.and_then(|group| group[(page / CHUNK_PAGES % GROUP_CHUNKS) as usize].get());
+        chunk.map_or(UNKNOWN, |chunk| chunk[(page % CHUNK_PAGES) as usize].load(Ordering::Acquire))
+    }
+
     fn slot(&self, page: u64) -> &AtomicU32 {
         assert!(page < self.pages, "page {page} is outside a window of {} pages", self.pages);
-        let chunk = self.chunks[(page / CHUNK_PAGES) as usize]
+        let group = self.groups[(page / GROUP_PAGES) as usize]
+            .get_or_init(|| (0..GROUP_CHUNKS).map(|_| OnceLock::new()).collect());
+        let chunk = group[(page / CHUNK_PAGES % GROUP_CHUNKS) as usize]
             .get_or_init(|| (0..CHUNK_PAGES).map(|_| AtomicU32::new(UNKNOWN)).collect());
         &chunk[(page % CHUNK_PAGES) as usize]
     }
@@ -110,7 +179,7 @@ fn encode(owner: Owner) -> u32 {
 fn decode(raw: u32) -> Owner {
     match raw {
         UNKNOWN => Owner::Unknown,
-        LOCAL => Owner::Local,
+        TOUCHED | LOCAL => Owner::Local,
         node => Owner::Remote(node - REMOTE_FIRST),
     }
 }

@@ -5,7 +5,7 @@
 //! ([`stripes_and_bands`]), where a window's bytes are mapped ([`mapped_addresses`]), what to fetch ahead
 //! ([`readahead`]), which fetched pages are stale ([`inflight`]), which pages are here ([`residency`]) and which leave
 //! first ([`eviction`]), what was written and not yet sent home ([`written_ranges`]), which node owns a page
-//! ([`directory`]), how long it all took ([`statistics`]), in which order pages were touched ([`touch_order`]), how much
+//! ([`directory`]) and how pagers agree on that ([`sharing`]), how long it all took ([`statistics`]), in which order pages were touched ([`touch_order`]), how much
 //! of local memory holds compressed pages ([`tier_size`]) and which pages are worth it ([`tier_admission`]), and
 //! where in a window arrays are ([`array_space`]).
 
@@ -22,6 +22,7 @@ pub mod page_bits;
 pub mod readahead;
 mod recent_blocks;
 pub mod residency;
+pub mod sharing;
 pub mod statistics;
 pub mod stripes_and_bands;
 pub mod temporary_regions;

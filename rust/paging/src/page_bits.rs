@@ -56,6 +56,18 @@ pub fn bridged(pages: u64, gaps: u64) -> u64 {
         .fold(pages, |all, bridge| all | bridge)
 }
 
+/// Ascending pages as runs.
+pub fn runs_in(pages: impl Iterator<Item = u64>) -> Vec<std::ops::Range<u64>> {
+    let mut runs = Vec::<std::ops::Range<u64>>::new();
+    for page in pages {
+        match runs.last_mut() {
+            Some(run) if run.end == page => run.end += 1,
+            _ => runs.push(page..page + 1),
+        }
+    }
+    runs
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

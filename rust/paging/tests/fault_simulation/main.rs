@@ -3,32 +3,18 @@
 //!
 //! `SEEDS=10000` runs more seeds, and `SEED=7` begins there.
 
+#[path = "../common/mod.rs"]
+mod common;
 mod memory;
 mod process;
 
 use std::time::{Duration, Instant};
 
+use common::{Random, seeds};
 use process::{Flaw, Process, Seen};
 
 const STEPS: usize = 4000;
 const PROCESSES_MAX: usize = 3;
-
-/// SplitMix64.
-#[derive(Clone)]
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (mixed ^ mixed >> 31) % end
-    }
-
-    fn one_in(&mut self, times: u64) -> bool {
-        self.below(times) == 0
-    }
-}
 
 fn run(seed: u64, flaw: Option<Flaw>, seen: &mut Seen) -> Result<(), String> {
     let (mut random, mut now) = (Random(seed), Instant::now());
@@ -50,22 +36,15 @@ fn run(seed: u64, flaw: Option<Flaw>, seen: &mut Seen) -> Result<(), String> {
         .map_err(|broken| format!("seed {seed}, at the end: {broken}"))
 }
 
-fn number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable)
-        .ok()
-        .filter(|value| !value.is_empty())
-        .map_or(default, |value| value.parse().expect("a number"))
-}
-
 #[test]
 fn invariants_hold_after_every_step() {
-    let (first, seeds, mut seen) = (number("SEED", 0), number("SEEDS", 12), Seen::default());
-    (first..first + seeds).for_each(|seed| run(seed, None, &mut seen).unwrap_or_else(|broken| panic!("{broken}")));
+    let (seeds, mut seen) = (seeds(12), Seen::default());
+    seeds.clone().for_each(|seed| run(seed, None, &mut seen).unwrap_or_else(|broken| panic!("{broken}")));
     println!("{seen:?}");
     let Seen { touches, replies, lost_replies, pages_given_up, stale_pages, evictions, forks, queued } = seen;
     let rarest =
         [touches, replies, lost_replies, pages_given_up, stale_pages, evictions, forks, queued].into_iter().min();
-    assert!(seeds < 12 || rarest > Some(0), "a kind of event never happened");
+    assert!(seeds.count() < 12 || rarest > Some(0), "a kind of event never happened");
 }
 
 #[test]
