@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from weft.coordinator_client.client import AsyncClient, Client
     from weft.dataplane.endpoint import Advert, Notification, Peer, Registration
     from weft.dataplane.pager import Local, Remote, Unknown
-    from weft.dataplane.stats import FaultStats
+    from weft.dataplane.stats import FaultStats, PageHeat
     from weft.dataplane.transfer import Transfer
     from weft.model import errors
     from weft.receipts.verification import verify_receipt
@@ -45,6 +45,7 @@ __all__ = [
     "Cluster",
     "Endpoint",
     "FaultStats",
+    "PageHeat",
     "Local",
     "Member",
     "Notification",
@@ -77,7 +78,7 @@ _NAMES_BY_MODULE: Final = {
     "weft.coordinator_client.client": ("AsyncClient", "Client"),
     "weft.dataplane.endpoint": ("Advert", "Notification", "Peer", "Registration"),
     "weft.dataplane.pager": ("Local", "Remote", "Unknown"),
-    "weft.dataplane.stats": ("FaultStats",),
+    "weft.dataplane.stats": ("FaultStats", "PageHeat"),
     "weft.dataplane.transfer": ("Transfer",),
     "weft.receipts.verification": ("verify_receipt",),
 }

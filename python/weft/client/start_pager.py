@@ -1,8 +1,8 @@
 """`start_pager`: starts the pager API's pager and connects it to the coordinator.
 
-It handles the faults of a range of memory, registers the address at which this node serves its pages, and learns the
-addresses of its peers. A thread keeps asking for peers that join later, so no fault waits for the coordinator. It also
-sends the node's heartbeats, which report the faults. Pages come by RDMA where both nodes have registered a device.
+It handles the faults of a range of memory, registers the address at which this node serves its pages, learns the
+addresses of its peers, and joins their shared range. A thread keeps asking for peers that join later, so no fault waits
+for the coordinator. It also sends the node's heartbeats, which report the faults.
 """
 
 import atexit
@@ -23,14 +23,16 @@ from typing_extensions import Buffer
 from weft import config
 from weft.api.heartbeat import BEAT_WAIT_MS, BeatBody, Observations
 from weft.api.nodes import NodeBody
+from weft.api.ranges import JoinRangeBody
 from weft.client.announced_address import choose_addresses
 from weft.client.cluster import Cluster, connect
 from weft.client.periodic import PeriodicTasks
 from weft.client.regions.region_transports import LenderTransports
 from weft.client.security import rdma_choice
+from weft.client.shared_range import RangeMember, Sharing, SharingChoice
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
-from weft.dataplane import FaultStats, Lender, PageOwner, Pager, RdmaRecord, prepare_rdma
+from weft.dataplane import FaultStats, Lender, PageOwner, Pager, RdmaRecord, Remote, prepare_rdma
 from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
 from weft.model.constants import PAGE_BYTES, PORT_FIRST, PORT_LAST
 from weft.model.errors import (
@@ -69,6 +71,7 @@ class PagerHandle:
         host: str,
         total_nodes: int,
         incarnation: int,
+        choice: SharingChoice | None = None,
     ) -> None:
         self._pager = pager
         self._lender = lender
@@ -76,9 +79,14 @@ class PagerHandle:
         self._memory = memory
         self._host = host
         self._incarnation = spell_incarnation(Incarnation(incarnation))
+        self._choice = choice
+        self._member: RangeMember | None = None
+        self._total_nodes = total_nodes
+        self._sought_s: dict[int, float] = {}
         self._is_retired = False
         self._has_joined = False
         self._is_stopped = False
+        self._process_id = os.getpid()
         _, only = transport_settings()
         self._transports = LenderTransports("", str(pager.node_id), only=only)
         self._rdma_choice = rdma_choice(os.environ) if only in (None, "rdma") else OFF
@@ -86,7 +94,6 @@ class PagerHandle:
         self._searched_s = -math.inf
         self._is_registered = False
         self._known: dict[str, tuple[str, int, RdmaRecord | None]] = {}
-        self._peers_expected = max(0, total_nodes - 1)
         self._refresh_s = _REFRESH_FIRST_S
         self._refresher = PeriodicTasks(f"weft pager of node {pager.node_id}", [self._refresh, self._beat])
 
@@ -137,6 +144,7 @@ class PagerHandle:
 
         Raises:
             OutOfRange: The page is outside the memory.
+            TimedOut: Another pager of the range has not responded.
             Closed: The pager was stopped.
 
         >>> import mmap
@@ -147,7 +155,7 @@ class PagerHandle:
         return self._pager.get_owner(page)
 
     def set_owner(self, page: int, owner: PageOwner) -> None:
-        """Set the owner of a page that this process has not accessed yet.
+        """Set the owner of a page that this process has not accessed yet, instead of the range's.
 
         Args:
             page: The page's number, from 0.
@@ -155,6 +163,7 @@ class PagerHandle:
 
         Raises:
             OutOfRange: The page is outside the memory.
+            BadArgument: The range is coherent.
             Closed: The pager was stopped.
 
         >>> import mmap
@@ -166,13 +175,15 @@ class PagerHandle:
         b'hello'
         """
         self._pager.set_owner(page, owner)
+        if isinstance(owner, Remote) and str(owner.node_id) not in self._known:
+            self._seek(owner.node_id)
 
     def claim_page(self, page: int) -> bool:
-        """Claim an unowned page; returns False if it already has an owner."""
+        """Claim an unowned page for this node; returns False if any node of the range owns it already."""
         return self._pager.claim_page(page)
 
     def page_count(self) -> int:
-        """The number of pages with a known owner."""
+        """The number of pages that this process has touched, claimed or set an owner for."""
         return self._pager.page_count()
 
     def learn_peers(self) -> None:
@@ -186,7 +197,7 @@ class PagerHandle:
                 self._known[node_id] = route
 
     def start(self) -> None:
-        """Register this node, discover its peers, and watch for new ones."""
+        """Register this node, discover its peers, join their range, and watch for new ones."""
         self._check_rdma()
         # First, because the heartbeat of a new process removes the RDMA half of its node's record.
         self._beat()
@@ -196,16 +207,18 @@ class PagerHandle:
             except NodeNotFound:
                 self._join()
             self.learn_peers()
+            self._join_range()
         except BaseException:
             self._leave()
             raise
         self._refresher.start()
-        # A program may end without `stop`. Its connection to the coordinator is closed then.
-        atexit.register(self._exit, os.getpid())
+        # A program may end without `stop`. It leaves its range and the cluster then.
+        atexit.register(self._exit)
 
     def stop(self) -> None:
         """Stop the pager and stop serving peers, as the end of a `with` block does. Stopping twice is harmless.
 
+        Pages that only this node has are handed to one that stays, so no thread may use the memory meanwhile.
         If `start_pager` added this node to the cluster, the node leaves it.
 
         >>> import mmap
@@ -259,13 +272,37 @@ class PagerHandle:
         self._beat()
         self._register()
 
-    def _exit(self, process_id: int) -> None:
+    def _join_range(self) -> None:
+        choice, shared = self._choice, self._pager.shared_range()
+        if choice is not None and choice.mode != "off" and shared is not None:
+            body = JoinRangeBody(
+                name=choice.name,
+                size_bytes=self._memory.size_bytes,
+                total_nodes=self._total_nodes,
+                node_id=self.node_id,
+                incarnation=self._incarnation,
+                host=self._host,
+                port=self.port,
+            )
+            self._member = RangeMember.join(self._cluster, shared, choice, body)
+
+    def _seek(self, node_id: int) -> None:
+        """Look up a peer that may just have started. Its fault cannot, because that thread may hold the GIL."""
+        if node_id != self.node_id and time.monotonic() - self._sought_s.get(node_id, -math.inf) >= _REFRESH_FIRST_S:
+            with contextlib.suppress(WeftError):
+                self.learn_peers()
+            self._sought_s[node_id] = time.monotonic()
+
+    def _exit(self) -> None:
         self._refresher.stop()
-        if os.getpid() == process_id:
+        if os.getpid() == self._process_id:
             self._leave()
 
     def _leave(self) -> None:
-        """Remove the node that `_join` added, unless another process has taken over its number."""
+        """Leave the range, and remove the node that `_join` added, unless another process has taken over its number."""
+        member, self._member = self._member, None
+        if member is not None and os.getpid() == self._process_id:
+            member.leave()
         if self._has_joined and not self._is_retired:
             with contextlib.suppress(WeftError):
                 self._cluster.ask(self._cluster.coordinator.leave(str(self.node_id), _BEAT_S))
@@ -282,9 +319,11 @@ class PagerHandle:
             self._check_rdma()
             self._register()
             self.learn_peers()
+            if (member := self._member) is not None:
+                member.refresh()
         except WeftError as failure:
             _log.info("peers could not be looked up: %s", failure)
-        complete = len(self._known) >= self._peers_expected
+        complete = len(self._known) >= self._total_nodes - 1
         self._refresh_s = _REFRESH_S if complete else min(2 * self._refresh_s, _REFRESH_S)
         return self._refresh_s
 
@@ -302,7 +341,9 @@ class PagerHandle:
                 "remote_faults": stats.remote_faults,
                 "remote_fault_us_sum": stats.remote_fault_us_sum,
             }
-            body = BeatBody(incarnation=self._incarnation, generation=0, observations=Observations(counters=counters))
+            member = self._member
+            observations = Observations(counters=counters, hot_pages=list(member.hot_pages() if member else ()))
+            body = BeatBody(incarnation=self._incarnation, generation=0, observations=observations)
             reply = self._cluster.ask(self._cluster.coordinator.beat(str(self.node_id), body, _BEAT_S))
         except IncarnationRetired as retired:
             _log.warning("the faults of node %d are not reported: %s", self.node_id, retired)
@@ -372,8 +413,12 @@ def start_pager(
     port_first: int = PORT_FIRST,
     port_last: int = PORT_LAST,
     secret: str | bytes | None = None,
+    sharing: Sharing | None = None,
+    name: str | None = None,
 ) -> PagerHandle:
     """Handle the page faults of a memory range, and register this node's endpoint. An error leaves nothing running.
+
+    Pagers with the same `name`, `size_bytes` and `total_nodes` share their pages.
 
     Args:
         base: An mmap, an array or an address.
@@ -385,9 +430,14 @@ def start_pager(
         port_first: The first port to try.
         port_last: The last port to try.
         secret: The cluster secret. Default: as for `connect`.
+        sharing: With `"first-touch"`, the first write claims a page, and another node's first touch fetches a copy.
+            With `"coherent"`, every read sees the last write. With `"off"`, only `set_owner` fetches pages. Default:
+            `WEFT_PAGER_SHARING`, or `"first-touch"`.
+        name: Separates the ranges of different programs. Default: `WEFT_PAGER_RANGE`, or `"default"`.
 
     Raises:
-        BadArgument: `node_id` is out of range, or the memory is read-only, too small or not anonymous.
+        BadArgument: `node_id` is out of range, the memory is unsuitable, or the range uses another mode.
+        TimedOut: Another pager of the range does not respond.
         ClusterNotFound: There is no cluster yet.
         Unreachable: The coordinator cannot be reached.
         NotSupported: This kernel cannot page the memory.
@@ -399,6 +449,7 @@ def start_pager(
     """
     if not 0 <= node_id < total_nodes:
         raise BadArgument(f"there is no node {node_id}: {total_nodes} nodes are numbered from 0")
+    choice = SharingChoice.read(sharing, name, total_nodes)
     memory = _Memory(base, size_bytes)
     with contextlib.ExitStack() as undo:
         undo.callback(memory.release)
@@ -423,10 +474,11 @@ def start_pager(
             cluster_id=cluster_id,
             secret=cluster.secret,
             incarnation=incarnation,
+            sharing=choice.mode,
         )
         undo.callback(pager.stop)
         handle = PagerHandle(
-            pager, lender, cluster, memory, host=host, total_nodes=total_nodes, incarnation=incarnation
+            pager, lender, cluster, memory, host=host, total_nodes=total_nodes, incarnation=incarnation, choice=choice
         )
         handle.start()
         undo.pop_all()

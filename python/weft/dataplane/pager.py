@@ -1,30 +1,26 @@
 """The pager of the pager API: memory of the caller whose missing pages come from other nodes.
 
-Each machine maps the same number of bytes and starts a pager over them. Each pager keeps a directory that says where a
-page is: here, on another node, or unknown. The first touch of an unknown page claims it, and the page starts as zeros.
-A page that another node owns is fetched from there as a copy, and the directory still names the owner.
+Each machine maps the same number of bytes and starts a pager over them. Nodes refer to pages by number, so the memory
+may have different addresses on each machine. The pagers of a shared range agree on the owner of each page. An owner
+that the program sets overrides that, in its own process:
 
     pager.set_owner(7, Remote(1))                 # page 7 lives on node 1
     memory[7 * 4096]                              # a remote fault: node 1 sends the page
-
-Nodes refer to pages by number, not by address, so the memory may have different addresses on each machine. The
-directory is local to one window: if two nodes touch the same page first, each claims it for itself. Regions need no
-such agreement, because each of their pages has one lender.
 """
 
 from typing import Self
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
-from weft._native import Window
+from weft._native import SharedRange, Window
 from weft.dataplane.lender import Lender
 from weft.dataplane.rdma import RdmaRecord
-from weft.dataplane.stats import FaultStats
+from weft.dataplane.stats import FaultStats, PageHeat
 from weft.model.errors import Closed
 
 
 class Unknown(Struct, frozen=True):
-    """A result of `PagerHandle.get_owner`: the page has no known owner. The first touch here claims it."""
+    """A result of `PagerHandle.get_owner`: the page has no owner. The first write claims it."""
 
 
 class Local(Struct, frozen=True):
@@ -67,13 +63,15 @@ class Pager:
         secret: bytes,
         incarnation: int,
         congestion: str | None = None,
+        sharing: str = "off",
     ) -> Self:
         """Handle the faults of `size_bytes` bytes from the address `base`, and serve the pages to peers through
         `lender`.
 
         The range must consist of whole pages that stay mapped until `stop`. Pages that were already touched keep their
         content. Raises BadArgument for a range that cannot be claimed, and NotSupported if this kernel cannot
-        page it. The pager owns the lender from here on, even if claiming fails.
+        page it. The pager owns the lender from here on, even if claiming fails. With `sharing`, faults wait
+        until `shared_range` is joined.
         """
         try:
             window = Window.claim_memory(
@@ -86,6 +84,7 @@ class Pager:
                 name=str(node_id),
                 incarnation=incarnation,
                 congestion=congestion,
+                sharing=sharing,
             )
         except BaseException:
             lender.close()
@@ -102,6 +101,10 @@ class Pager:
         """The port at which peers read this memory."""
         return self._lender.port
 
+    def shared_range(self) -> SharedRange | None:
+        """The range whose pages this pager shares."""
+        return self._running().shared_range()
+
     def set_peer(self, node_id: int, host: str, port: int, rdma: RdmaRecord | None = None) -> None:
         """Set another node's address, and its device if pages should come by RDMA.
 
@@ -111,7 +114,7 @@ class Pager:
         self._running().set_peer(str(node_id), host, port, record)
 
     def get_owner(self, page: int) -> PageOwner:
-        """The owner of the page, as far as this node knows."""
+        """The owner of the page."""
         owner = self._running().owner(page)
         match owner:
             case "unknown":
@@ -141,7 +144,12 @@ class Pager:
 
     def stats(self) -> FaultStats:
         """Fault statistics."""
-        return FaultStats.from_native(self._running().stats())
+        stats, shared = FaultStats.from_native(self._running().stats()), self.shared_range()
+        hot_pages = tuple(
+            PageHeat(page=page, remote_faults=faults, owner_changes=changes, owner=owner)
+            for page, faults, changes, owner in (shared.hottest() if shared else ())
+        )
+        return structs.replace(stats, hot_pages=hot_pages)
 
     def stop(self) -> None:
         """End the fault threads and stop serving peers. Stopping twice is harmless.

@@ -13,6 +13,19 @@ from msgspec import Struct
 from weft.model.sizes import format_size
 
 
+class PageHeat(Struct, frozen=True, kw_only=True):
+    """What one pager has seen of a page of its shared range.
+
+    `remote_faults` needed another node's copy, and `owner_changes` of them took the page from its owner. `owner` is the
+    node that had it after the last one, or None if it has moved since.
+    """
+
+    page: int
+    remote_faults: int
+    owner_changes: int
+    owner: int | None
+
+
 class FaultStats(Struct, frozen=True, kw_only=True):
     """Page fault statistics of one mapping. Times are whole microseconds from the fault's arrival to its end.
 
@@ -21,6 +34,8 @@ class FaultStats(Struct, frozen=True, kw_only=True):
 
     `compressed_bytes` of the window are here compressed, and take `compressed_memory_bytes` of `resident_bytes`.
     `away_bytes` are here in neither form.
+
+    For `start_pager`, `hot_pages` are the 16 pages with the most remote faults, descending.
     """
 
     local_faults: int
@@ -42,6 +57,7 @@ class FaultStats(Struct, frozen=True, kw_only=True):
     away_bytes: int = 0
     bytes_by_lender: Mapping[str, int] = {}
     counters: Mapping[str, int] = {}
+    hot_pages: tuple[PageHeat, ...] = ()
 
     @property
     def evicted_pages(self) -> int:

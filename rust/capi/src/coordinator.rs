@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use ureq::http::{Method, StatusCode};
 use weft_verbs::{EndpointRecord, gid_text, parse_gid};
@@ -61,6 +62,19 @@ struct Heartbeat {
 #[derive(Serialize)]
 struct Observations {
     counters: Faults,
+    /// A coordinator without ranges refuses the field.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    hot_pages: Vec<HotPage>,
+}
+
+/// One of the pages of a shared range with the most remote faults.
+#[derive(Serialize)]
+pub struct HotPage {
+    pub range_id: String,
+    pub page: u64,
+    pub remote_faults: u32,
+    pub owner_changes: u32,
+    pub owner: Option<u32>,
 }
 
 /// The faults of a pager since it was started, as a heartbeat reports them.
@@ -122,9 +136,9 @@ impl Coordinator {
     }
 
     /// Sends a heartbeat of a node, with the faults of its pager. Returns false if another process runs as this node.
-    pub fn beat(&self, node: u32, incarnation: u64, faults: Faults) -> bool {
+    pub fn beat(&self, node: u32, incarnation: u64, faults: Faults, hot_pages: Vec<HotPage>) -> bool {
         let incarnation = format!("{incarnation:016x}");
-        let body = Heartbeat { incarnation, generation: 0, observations: Observations { counters: faults } };
+        let body = Heartbeat { incarnation, generation: 0, observations: Observations { counters: faults, hot_pages } };
         let answer = self.post(&format!("/nodes/{node}/beat"), &body, HEARTBEAT);
         answer.map_or(true, |(_, answer)| answer.status() != StatusCode::CONFLICT)
     }
@@ -139,17 +153,40 @@ impl Coordinator {
         Ok(numbered.collect())
     }
 
-    fn get<T: for<'a> Deserialize<'a>>(&self, path: &str) -> Result<T, String> {
-        let (url, mut answer) = accepted(self.0.send(&Method::GET, path, &[], REQUEST)?)?;
-        answer
-            .body_mut()
-            .read_json()
-            .map_err(|error| format!("{url}{path} did not respond like a Weft coordinator: {error}"))
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+        read(self.0.send(&Method::GET, path, &[], REQUEST)?, path)
+    }
+
+    pub fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+        read(self.0.send(&Method::DELETE, path, &[], REQUEST)?, path)
+    }
+
+    /// The same for a program that is stopping, and does not wait for a failover.
+    pub fn try_delete(&self, path: &str) {
+        let _ = self.0.send(&Method::DELETE, path, &[], HEARTBEAT);
+    }
+
+    /// Returns `None` if the coordinator's version lacks the route. What the request names must exist.
+    pub fn post_if_supported<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<Option<T>, String> {
+        let answered = self.post(path, body, REQUEST)?;
+        (answered.1.status() != StatusCode::NOT_FOUND).then(|| read(answered, path)).transpose()
     }
 
     fn post(&self, path: &str, body: &impl Serialize, timeout: Duration) -> Result<Answered, String> {
         self.0.send(&Method::POST, path, &serde_json::to_vec(body).expect("it has no map"), timeout)
     }
+}
+
+fn read<T: DeserializeOwned>(answered: Answered, path: &str) -> Result<T, String> {
+    let (url, mut answer) = accepted(answered)?;
+    answer
+        .body_mut()
+        .read_json()
+        .map_err(|error| format!("{url}{path} did not respond like a Weft coordinator: {error}"))
 }
 
 /// The answer, if it is a success; otherwise what the coordinator said.

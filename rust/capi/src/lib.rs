@@ -29,6 +29,7 @@ mod page_reader;
 mod pager;
 mod peer_finder;
 mod peers;
+mod range_record;
 mod shared_memory;
 mod variables;
 

@@ -7,16 +7,18 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_pager::{Options, Pager};
+use weft_pager::{Options, Pager, SharedRange, Sharing};
 use weft_paging::directory::{Owner, PageDirectory};
+use weft_paging::sharing::{HotPage, Mode};
 use weft_paging::statistics::Snapshot;
 use weft_sys::memory::Span;
-use weft_transport::{ClaimedPages, NODES_MAX};
+use weft_transport::{ClaimedPages, NODES_MAX, RangeNetwork};
 
 use crate::coordinator::Coordinator;
 use crate::handles::fail_with;
 use crate::peer_finder::{Member, PeerFinder};
 use crate::peers::Peers;
+use crate::range_record::{Application, Choice, Owners, RangeRecord};
 use crate::{handle, status, text, variables};
 
 /// How long the pager's threads have to end; a fault in progress ends by its own deadline.
@@ -65,12 +67,27 @@ impl PagerNode {
         if node >= total_nodes {
             return Err(format!("there is no node {node}: {total_nodes} nodes are numbered from 0"));
         }
-        let coordinator = Coordinator::at(url, &variables::secret()?)?;
-        let mut started = Self::start(span, node, Some(&coordinator.cluster_id()?), coordinator.own_address())?;
+        let (coordinator, choice) =
+            (Arc::new(Coordinator::at(url, &variables::secret()?)?), Choice::read(total_nodes)?);
+        let mut started =
+            Self::start(span, node, Some(&coordinator.cluster_id()?), coordinator.own_address(), choice.mode)?;
         let (peers, pager) = (Arc::clone(&started.peers), Arc::clone(&started.pager));
-        let found = peers
-            .use_rdma()
-            .and_then(|()| PeerFinder::start(Member { coordinator, total_nodes, peers, pager, registered: None }));
+        let join = || {
+            let Some(range) = started.pager.range().filter(|_| choice.mode.is_some()) else { return Ok(None) };
+            let endpoint = &started.peers.endpoint;
+            let application =
+                Application::new(span.len(), total_nodes, node, endpoint.identity().incarnation, endpoint.address())?;
+            let record = RangeRecord::join(&coordinator, range, &application)?;
+            if record.is_none() {
+                choice.give_way("the coordinator is too old for shared pages, and needs an upgrade")?;
+                range.join_alone().map_err(|error| error.to_string())?;
+            }
+            Ok(record)
+        };
+        let member =
+            Member { coordinator: Arc::clone(&coordinator), total_nodes, peers, pager, registered: None, record: None };
+        let found = started.peers.use_rdma().and_then(|()| PeerFinder::start(member, join));
+        started.consult(Some(coordinator));
         match found {
             Ok(finder) => started.finder = Some(finder),
             Err(reason) => {
@@ -81,21 +98,40 @@ impl PagerNode {
         Ok(started)
     }
 
-    fn start(span: Span, node: u32, cluster_id: Option<&str>, host: Option<IpAddr>) -> Result<Self, String> {
+    fn start(
+        span: Span,
+        node: u32,
+        cluster_id: Option<&str>,
+        host: Option<IpAddr>,
+        mode: Option<Mode>,
+    ) -> Result<Self, String> {
         let directory =
             ClaimedPages::directory_of(span).map_err(|error| format!("the memory cannot be served: {error}"))?;
         let peers = Arc::new(Peers::listen(node, cluster_id, host, Arc::clone(&directory))?);
-        let pager = Pager::claim(
+        let network = Arc::new(RangeNetwork::new(peers.endpoint.server(), &peers.source));
+        let pager = Pager::share(
             &format!("window-{node}"),
             span,
             Arc::clone(&directory),
             Some(Arc::clone(&peers.source) as Arc<_>),
+            Some(Sharing { mode, node, network }),
             &Options::default(),
         )
         .map_err(|error| error.to_string())?;
-        ClaimedPages::serve(peers.endpoint.server().store(), node, span, &peers.source)
+        ClaimedPages::serve(peers.endpoint.server().store(), node, span, &peers.source, mode == Some(Mode::Coherent))
             .map_err(|refusal| refusal.to_string())?;
         Ok(Self { finder: None, pager: Arc::new(pager), directory, peers })
+    }
+
+    /// Has the directory ask the range, and look up the peers that the program names.
+    fn consult(&self, coordinator: Option<Arc<Coordinator>>) {
+        let peers = Arc::downgrade(&self.peers);
+        let find_peer = Box::new(move |node| {
+            if let Some((peers, coordinator)) = peers.upgrade().zip(coordinator.as_ref()) {
+                peers.expect(node, coordinator);
+            }
+        });
+        self.directory.consult(Box::new(Owners { range: self.pager.range().cloned(), find_peer }));
     }
 
     /// The port at which peers read this memory.
@@ -103,7 +139,7 @@ impl PagerNode {
         self.peers.endpoint.address().port()
     }
 
-    /// Which node owns each page, as far as this node knows.
+    /// Which node owns each page.
     pub fn directory(&self) -> &Arc<PageDirectory> {
         &self.directory
     }
@@ -113,12 +149,17 @@ impl PagerNode {
         self.pager.statistics()
     }
 
+    /// The pages of its shared range with the most remote faults, descending.
+    pub fn hot_pages(&self) -> Vec<HotPage> {
+        self.pager.range().map_or_else(Vec::new, SharedRange::hottest)
+    }
+
     /// The bytes that it has read from peers by RDMA.
     pub fn rdma_read_bytes(&self) -> u64 {
         self.peers.rdma_read_bytes()
     }
 
-    /// Ends the pager. Pages that are here stay; touching one that was never fetched from its owner is then SIGBUS.
+    /// Ends the pager, and hands the pages that only it has to another. Pages that are here stay; touching one that was never fetched from its owner is then SIGBUS.
     pub fn stop(self) -> Result<(), String> {
         drop(self.finder);
         ClaimedPages::withdraw(self.peers.endpoint.server().store(), self.peers.node);
@@ -144,7 +185,7 @@ pub unsafe extern "C" fn weft_start_pager(
     let span = unsafe { Span::from_raw(base.cast(), size) };
     // SAFETY: a C string if it is not null, as the header requires.
     let cluster_id = unsafe { text(cluster_id) };
-    handle(PagerNode::start(span, node_id, cluster_id.as_deref(), None))
+    handle(PagerNode::start(span, node_id, cluster_id.as_deref(), None, None).inspect(|started| started.consult(None)))
 }
 
 #[unsafe(no_mangle)]
@@ -201,7 +242,11 @@ pub unsafe extern "C" fn weft_pager_set_peer(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn weft_pager_owner(pager: *mut PagerNode, page: u64) -> i64 {
     let pager = with!(pager, UNKNOWN - 1);
-    match pager.page(page).map(|page| pager.directory.get_owner(page)) {
+    let owner_of = |page| match pager.pager.range().filter(|_| !pager.directory.is_set(page)) {
+        Some(range) => range.get_owner(page).map_err(|error| error.to_string()),
+        None => Ok(pager.directory.entry(page)),
+    };
+    match pager.page(page).and_then(owner_of) {
         Ok(Owner::Unknown) => UNKNOWN,
         Ok(Owner::Local) => i64::from(pager.peers.node),
         Ok(Owner::Remote(node)) => i64::from(node),
@@ -218,7 +263,8 @@ pub unsafe extern "C" fn weft_pager_set_owner(pager: *mut PagerNode, page: u64, 
         Ok(node) if node < NODES_MAX => Owner::Remote(node),
         _ => return fail_with(format!("node_id must be below {NODES_MAX}, not {node_id}"), -1),
     };
-    status(pager.page(page).map(|page| pager.directory.set_owner(page, owner)))
+    let allowed = pager.pager.range().map_or(Ok(()), SharedRange::check_set_owner).map_err(|error| error.to_string());
+    status(allowed.and(pager.page(page)).map(|page| pager.directory.set_owner(page, owner)))
 }
 
 #[unsafe(no_mangle)]

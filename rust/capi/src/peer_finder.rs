@@ -7,10 +7,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use weft_pager::Pager;
-use weft_transport::NODES_MAX;
 
-use crate::coordinator::{Coordinator, Faults, Route};
+use crate::coordinator::{Coordinator, Faults, HotPage, Route};
 use crate::peers::Peers;
+use crate::range_record::RangeRecord;
 
 /// The pause grows while peers are missing. The longest one applies once all are known, since peers may move, and a node
 /// that is silent for ten seconds counts as suspect.
@@ -19,12 +19,14 @@ const PAUSE_LONGEST: Duration = Duration::from_secs(3);
 
 /// The node that the coordinator knows.
 pub struct Member {
-    pub coordinator: Coordinator,
+    pub coordinator: Arc<Coordinator>,
     pub total_nodes: u32,
     pub peers: Arc<Peers>,
     pub pager: Arc<Pager>,
     /// The route to this node that the coordinator was last told.
     pub registered: Option<Route>,
+    /// Its entry in a shared range.
+    pub record: Option<RangeRecord>,
 }
 
 impl Member {
@@ -35,13 +37,8 @@ impl Member {
             self.coordinator.register(self.peers.node, own)?;
             self.registered = Some(own);
         }
-        let mut found = 0;
-        for (peer, route) in self.coordinator.pagers()? {
-            if peer != self.peers.node && peer < NODES_MAX {
-                self.peers.set_route(peer, route);
-                found += 1;
-            }
-        }
+        let found = self.peers.learn(&self.coordinator)?;
+        self.record.iter().try_for_each(|record| record.range.refresh(record))?;
         Ok(found + 1 >= self.total_nodes)
     }
 
@@ -54,7 +51,16 @@ impl Member {
             remote_faults: seen.remote_faults,
             remote_fault_us_sum: seen.remote.counted().iter().map(|(took_us, count)| took_us * count).sum(),
         };
-        self.coordinator.beat(self.peers.node, self.peers.endpoint.identity().incarnation, faults)
+        let hottest = self.record.iter().flat_map(|record| {
+            record.range.hottest().into_iter().map(|hot| HotPage {
+                range_id: record.range_id.clone(),
+                page: hot.page,
+                remote_faults: hot.remote_faults,
+                owner_changes: hot.owner_changes,
+                owner: hot.owner,
+            })
+        });
+        self.coordinator.beat(self.peers.node, self.peers.endpoint.identity().incarnation, faults, hottest.collect())
     }
 }
 
@@ -65,11 +71,16 @@ pub struct PeerFinder {
 }
 
 impl PeerFinder {
-    /// Registers and asks once, and then in the background. Fails if the coordinator does not answer the first time.
-    pub fn start(mut member: Member) -> Result<Self, String> {
+    /// Registers, asks once, calls `join`, and then asks in the background. Fails if the coordinator does not answer the first
+    /// time.
+    pub fn start(
+        mut member: Member,
+        join: impl FnOnce() -> Result<Option<RangeRecord>, String>,
+    ) -> Result<Self, String> {
         // First, because the heartbeat of a new process removes the RDMA half of its node's record.
         let mut reports = member.beat();
         member.find()?;
+        member.record = join()?;
         let (stop, stopped) = mpsc::channel::<()>();
         let name = format!("weft-peers-{}", member.peers.node);
         let look = move || {

@@ -1,6 +1,6 @@
 //! One node among the pagers of a cluster: where it listens, its RDMA device, and the routes to the others.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -12,12 +12,14 @@ use weft_sys::lock::MutexExt;
 use weft_transport::{ClaimedSource, ConnectOptions, NODES_MAX, Upgrade};
 use weft_verbs::{EndpointRecord, Rail, RailOptions, RdmaUpgrade};
 
-use crate::coordinator::Route;
+use crate::coordinator::{Coordinator, Route};
 use crate::handles::{self, SPIN};
 use crate::variables::{RdmaChoice, Settings};
 
 /// How often a process without an RDMA device looks for one.
 const RDMA_SEARCH: Duration = Duration::from_secs(30);
+/// The least time between two lookups of a peer that stays unknown.
+const EXPECTED_PAUSE: Duration = Duration::from_millis(100);
 
 /// A node and its peers.
 pub struct Peers {
@@ -34,6 +36,9 @@ struct State {
     searched_at: Option<Instant>,
     /// The routes in use. They are forgotten when the device changes, so that each is set again.
     routes: HashMap<u32, Route>,
+    /// The peers that the program has named, and when the coordinator was last asked.
+    expected: HashSet<u32>,
+    asked_at: Option<Instant>,
     /// The bytes that were read by devices that have failed since.
     earlier_read_bytes: u64,
 }
@@ -94,6 +99,25 @@ impl Peers {
             let _ = self.use_rdma();
         }
         (self.endpoint.address(), self.state.lock_unpoisoned().device.as_ref().map(|(_, record)| *record))
+    }
+
+    /// Sets the routes to the peers that the coordinator knows, and returns how many there are.
+    pub fn learn(&self, coordinator: &Coordinator) -> Result<u32, String> {
+        self.state.lock_unpoisoned().asked_at = Some(Instant::now());
+        let others = coordinator.pagers()?.into_iter().filter(|(peer, _)| *peer != self.node && *peer < NODES_MAX);
+        Ok(others.map(|(peer, route)| self.set_route(peer, route)).count() as u32)
+    }
+
+    /// The program is about to use a peer, which may just have started.
+    pub fn expect(&self, peer: u32, coordinator: &Coordinator) {
+        let mut state = self.state.lock_unpoisoned();
+        let is_new = !state.routes.contains_key(&peer) && state.expected.insert(peer);
+        if is_new || !state.routes.contains_key(&peer) && state.asked_at.is_none_or(|at| at.elapsed() > EXPECTED_PAUSE)
+        {
+            drop(state);
+            // The fault reports a peer that stays unknown.
+            let _ = self.learn(coordinator);
+        }
     }
 
     /// Sets the route to a peer. RDMA is used if both have a device for the same kind of network.

@@ -8,10 +8,14 @@ use std::thread;
 pub use rdma_transport::{Error, PAGE_SIZE, Result};
 use weft::PagerNode;
 pub use weft_paging::directory::{Owner as PageOwner, PageDirectory};
+pub use weft_paging::sharing::HotPage;
 pub use weft_paging::statistics::Snapshot as PagerStats;
 
 /// Starts a pager over `len` bytes at `base`, as node `node_id` of `total_nodes`. The node must be in the coordinator's
-/// cluster. The pager registers its endpoint there, looks up its peers', and uses RDMA where both ends have it.
+/// cluster. The pager registers its endpoint there, and looks up its peers'.
+///
+/// Pagers with the same `len` and `total_nodes` share their pages: the first write claims a page, and another node's first touch
+/// fetches a copy. With `WEFT_PAGER_SHARING=coherent`, every read sees the last write.
 ///
 /// The memory must be whole anonymous pages that stay mapped while the pager runs. Peers read it.
 ///
@@ -86,7 +90,7 @@ pub struct PagerControl {
 }
 
 impl PagerControl {
-    /// Which node owns each page. Set the owner of a page before it is touched here.
+    /// Which node owns each page. An owner that is set before a page is touched here overrides the range, in this process.
     pub fn directory(&self) -> &PageDirectory {
         &self.directory
     }
@@ -94,6 +98,11 @@ impl PagerControl {
     /// The faults so far, and how long they took; `None` once the pager has ended.
     pub fn stats(&self) -> Option<PagerStats> {
         self.node.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(PagerNode::statistics)
+    }
+
+    /// The pages with the most remote faults, descending; `None` once the pager has ended.
+    pub fn hot_pages(&self) -> Option<Vec<HotPage>> {
+        self.node.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(PagerNode::hot_pages)
     }
 
     /// The bytes that it has read by RDMA; `None` once the pager has ended.

@@ -26,6 +26,7 @@ mod rdma;
 mod region_pages;
 mod report;
 mod server;
+mod shared_range;
 mod threshold;
 mod tls;
 mod transfer;
@@ -67,6 +68,7 @@ mod _native {
         region_pages::RegionPages,
         report::{limits, machine_report, measure_memory, measure_stalls, outage_age_s, wire_vectors},
         server::Server,
+        shared_range::SharedRange,
         threshold::{KeyGeneration, KeyShare, Nonces, check_commitment, combine_shares},
         tls::{
             coordinator_certificate, follow_keyring, issue_certificate, leave_tls, make_authority, renew_tls,

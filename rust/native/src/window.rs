@@ -13,9 +13,10 @@ use pyo3::{PyTraverseError, PyVisit};
 use weft_engine::{Endpoint as Engine, IpcUpgrade};
 use weft_page_io::page_source::PageSource;
 use weft_pager::{
-    LocalBudget, NotInherited, Options, Pager, PlaceSink, PrivateSink, PrivateSource, Readahead, RegionMode,
+    LocalBudget, NotInherited, Options, Pager, PlaceSink, PrivateSink, PrivateSource, Readahead, RegionMode, Sharing,
 };
 use weft_paging::directory::{Owner, PageDirectory};
+use weft_paging::sharing::Mode;
 use weft_paging::statistics::Snapshot;
 use weft_paging::touch_order;
 use weft_sys::clock;
@@ -23,8 +24,8 @@ use weft_sys::clock::now_ms;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_transport::{
-    BandRecord, ClaimedPages, ClaimedSource, GREET_DEADLINE, LenderRecord, NODES_MAX, RegionSource, RegionSpec,
-    read_layout,
+    BandRecord, ClaimedPages, ClaimedSource, GREET_DEADLINE, LenderRecord, NODES_MAX, RangeNetwork, RegionSource,
+    RegionSpec, read_layout,
 };
 
 use crate::buffer::Held;
@@ -39,6 +40,7 @@ use crate::pager_over_own_memory::{check_page, node_number};
 use crate::private_pages::PrivatePages;
 use crate::rdma::{self, PyRecord};
 use crate::server::Server;
+use crate::shared_range::SharedRange;
 
 /// Time limit for connecting to a lender; shorter than a fault's deadline.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
@@ -211,7 +213,8 @@ impl Window {
     }
 
     #[staticmethod]
-    #[pyo3(signature = (*, base, size_bytes, node_id, server, cluster_id, secret, name, incarnation, congestion))]
+    #[pyo3(signature = (*, base, size_bytes, node_id, server, cluster_id, secret, name, incarnation, congestion,
+                        sharing="off"))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn claim_memory(
         py: Python<'_>,
@@ -224,7 +227,9 @@ impl Window {
         name: String,
         incarnation: u64,
         congestion: Option<String>,
+        sharing: &str,
     ) -> PyResult<Self> {
+        let mode = Mode::parse(sharing).map_err(|reason| errors::argument(&reason))?;
         let identity = Arc::new(identity(cluster_id, secret, name, incarnation)?);
         if node_id >= NODES_MAX {
             return Err(errors::argument(&format!("node_id must be below {NODES_MAX}")));
@@ -238,15 +243,18 @@ impl Window {
             let directory = ClaimedPages::directory_of(span)
                 .map_err(|error| errors::system_or_argument("the memory could not be looked at", &error))?;
             let source = Arc::new(ClaimedSource::new(Arc::clone(&directory), identity, options));
-            let pager = Pager::claim(
+            let network = Arc::new(RangeNetwork::new(server.server(), &source));
+            let pager = Pager::share(
                 &format!("window-{node_id}"),
                 span,
                 Arc::clone(&directory),
                 Some(Arc::clone(&source) as Arc<_>),
+                Some(Sharing { mode, node: node_id, network }),
                 &Options::default(),
             )
             .map_err(errors::pager)?;
-            ClaimedPages::serve(server.server().store(), node_id, span, &source).map_err(errors::refusal)?;
+            ClaimedPages::serve(server.server().store(), node_id, span, &source, mode == Some(Mode::Coherent))
+                .map_err(errors::refusal)?;
             Ok(Self::over(pager, Homes::Claimed { source, directory, node: node_id, server }, len, true))
         })
     }
@@ -567,25 +575,35 @@ impl Window {
         Ok(stats)
     }
 
-    fn owner(&self, page: u64) -> PyResult<String> {
+    /// The shared range that the memory is part of.
+    fn shared_range(&self) -> PyResult<Option<SharedRange>> {
+        Ok(self.pager()?.range().cloned().map(SharedRange))
+    }
+
+    fn owner(&self, py: Python<'_>, page: u64) -> PyResult<String> {
         let (directory, _) = self.directory()?;
         check_page(directory, page)?;
-        Ok(match directory.get_owner(page) {
+        let range = self.pager()?.range().cloned().filter(|_| !directory.is_set(page));
+        let owner = py.detach(|| range.map_or_else(|| Ok(directory.entry(page)), |range| range.get_owner(page)));
+        Ok(match owner.map_err(errors::pager)? {
             Owner::Unknown => "unknown".to_owned(),
             Owner::Local => "local".to_owned(),
             Owner::Remote(node) => node.to_string(),
         })
     }
 
-    fn claim(&self, page: u64) -> PyResult<bool> {
+    fn claim(&self, py: Python<'_>, page: u64) -> PyResult<bool> {
         let (directory, _) = self.directory()?;
         check_page(directory, page)?;
-        Ok(directory.claim_page(page))
+        let range = self.pager()?.range().cloned().filter(|_| !directory.is_set(page));
+        py.detach(|| range.map_or_else(|| Ok(directory.touch(page)), |range| range.claim_page(page)))
+            .map_err(errors::pager)
     }
 
     fn set_owner(&self, page: u64, node_id: Option<&str>) -> PyResult<()> {
         let (directory, own) = self.directory()?;
         check_page(directory, page)?;
+        self.pager()?.range().map_or(Ok(()), |range| range.check_set_owner()).map_err(errors::pager)?;
         let owner = match node_id.map(node_number).transpose()? {
             None => Owner::Unknown,
             Some(node) if node == own => Owner::Local,

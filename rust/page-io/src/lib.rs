@@ -10,6 +10,7 @@ mod blocking_reader;
 pub mod codec;
 mod cpu_follower;
 mod dialers;
+pub mod duplex;
 mod fetch_error;
 mod options;
 pub mod page_source;

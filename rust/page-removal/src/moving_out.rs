@@ -7,6 +7,7 @@
 use std::io;
 
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
+use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Features, Halt, Uffd, Why};
 
 use crate::removal::{Pages, Remover, Source, Taken};
@@ -28,6 +29,13 @@ impl Mover {
         let moves_zeros = uffd.zero(first, PAGE).is_ok() && uffd.shift(first + PAGE as u64, first, PAGE).is_ok();
         staging.part(0, 2 * PAGE).expect("there are more").unlock_and_discard()?;
         Ok(Self { uffd, moves_zeros })
+    }
+
+    /// Takes one page to an empty `place` in the staging memory. Returns `false` if it is missing, or has to stay.
+    pub fn take_one(&self, address: u64, place: Span, pagemap: &Pagemap) -> bool {
+        // A call that fails may have moved the page all the same.
+        self.uffd.shift(place.base() as u64, address, PAGE).is_ok()
+            || pagemap.resident_bits(place.base() as u64).expect("the page map is open, so it can be read") & 1 == 1
     }
 
     fn move_run(&self, address: u64, into: Span) {
@@ -65,7 +73,6 @@ impl Remover for Mover {
 #[cfg(test)]
 mod tests {
     use weft_sys::memory::Mapping;
-    use weft_sys::pagemap::Pagemap;
     use weft_sys::skipped_tests::with_features;
 
     use super::*;

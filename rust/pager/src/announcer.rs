@@ -10,6 +10,13 @@ use weft_sys::lock::MutexExt;
 /// The lost pages of a region that are reported for each lender and cause.
 const REPORTED_PAGES_MAX: u32 = 8;
 
+/// The causes of a loss in a shared range.
+pub(crate) const NO_HOLDER: &str = "no_holder";
+pub(crate) const UNANSWERED: &str = "unanswered";
+pub(crate) const NOT_MEMBER: &str = "not_member";
+/// What helps if a member of a range does not respond.
+pub(crate) const AWAIT_OR_REMOVE: &str = "Resume that node's pager, or if its machine is gone, run `weft node remove`.";
+
 /// Prints the messages about one window.
 #[derive(Debug)]
 pub struct Announcer {
@@ -52,6 +59,9 @@ impl Announcer {
             }
             "not_inherited" => "Attach the region in this process, or start workers by `spawn` instead of `fork`.",
             "grant_expired" => "The attachment was not renewed: attach the region again.",
+            NO_HOLDER => "Its content is gone: stop all pagers of the range, and start them again.",
+            UNANSWERED => AWAIT_OR_REMOVE,
+            NOT_MEMBER => "Give each pager its own node number, and start this one again.",
             _ => "Check `weft status`, then attach the region again.",
         };
         let more = if count == REPORTED_PAGES_MAX { " Further pages lost in this way are not reported." } else { "" };

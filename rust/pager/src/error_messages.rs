@@ -6,6 +6,8 @@ use std::io;
 
 use weft_page_io::FetchError;
 
+use crate::announcer::AWAIT_OR_REMOVE;
+
 /// The remedy for all that needs a userfaultfd.
 pub(crate) const ALLOW_USERFAULTFD: &str =
     "enable userfaultfd, in a container with `--device /dev/userfaultfd` (see `weft doctor`)";
@@ -82,6 +84,15 @@ pub enum PagerError {
         /// What was waited for.
         what: &'static str,
     },
+    /// Members of the shared range have not responded in time.
+    Unanswered {
+        /// Their numbers.
+        nodes: String,
+        /// What is known of the cause.
+        cause: String,
+    },
+    /// The pager is no longer a member of its range.
+    NotMember,
     /// A system call failed unexpectedly.
     System {
         /// What was attempted.
@@ -100,10 +111,10 @@ impl PagerError {
             Self::BadArgument { .. } => "bad_argument",
             Self::OutOfRange { .. } => "out_of_range",
             Self::ReadOnly => "read_only",
-            Self::Closed => "closed",
+            Self::Closed | Self::NotMember => "closed",
             Self::Unavailable(_) => "page_unavailable",
             Self::NotFlushed { errors, .. } => errors[0].code,
-            Self::TimedOut { .. } => "timed_out",
+            Self::TimedOut { .. } | Self::Unanswered { .. } => "timed_out",
             Self::System { .. } => "internal",
         }
     }
@@ -186,6 +197,12 @@ impl fmt::Display for PagerError {
                     .try_for_each(|(error, before)| write!(formatter, "{before}{error}"))
             }
             Self::TimedOut { what } => write!(formatter, "{what} timed out"),
+            Self::Unanswered { nodes, cause } => {
+                write!(formatter, "the shared range waits for node {nodes}: {cause}. {AWAIT_OR_REMOVE}")
+            }
+            Self::NotMember => {
+                formatter.write_str("this pager has left its range, or its node was removed or restarted")
+            }
             Self::System { what, error } => write!(formatter, "{what}: {error}"),
         }
     }

@@ -3,7 +3,7 @@
 //! A [`Pager`] serves one window, a range of this process's memory. When a thread touches a missing page, one of the
 //! pager's own threads fetches it; these threads never take a lock of the program, least of all Python's.
 //! [`Pager::region`] maps the window of a region; [`Pager::claim`] serves memory that the caller has already mapped,
-//! with a page directory.
+//! with a page directory, and [`Pager::share`] does so as a member of a shared range.
 //!
 //! Where to start reading: [`weft_page_io::page_source`] has the traits through which the pager reaches other nodes. `engine` has the
 //! event loop that resolves faults, and `window` keeps the result correct while the program moves, drops and unmaps its
@@ -36,12 +36,13 @@ mod private_pages;
 mod refusals;
 mod residency;
 mod setup;
+mod sharing;
 mod split_reads;
 mod window;
 
-pub use calls::pager::{Compressed, Pager};
+pub use calls::pager::{Compressed, Pager, Sharing};
 pub use counters::{Counter, Counters};
-pub use engine::fault_loop::{FaultLoop, LoopOptions, Served};
+pub use engine::fault_loop::{FaultLoop, LoopOptions, Resolver, Served};
 pub use error_messages::{PageUnavailable, PagerError};
 pub use flushing::writes_past_memory::PlaceSink;
 pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
@@ -53,3 +54,5 @@ pub use private_pages::source::PrivateSource;
 pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;
 pub use residency::share_of_free_memory::fitting_limit;
+pub use sharing::registry::{Listing, Registry};
+pub use sharing::shared_range::SharedRange;

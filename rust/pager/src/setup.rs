@@ -30,6 +30,7 @@ fn check_page_size(bytes: usize) -> Result<(), PagerError> {
 pub(crate) fn open_uffd(
     mode: RegionMode,
     method: Option<EvictionMethod>,
+    is_coherent: bool,
     options: &Options,
 ) -> Result<Uffd, PagerError> {
     let mut wanted = Features::EVENT_REMAP.with(Features::EVENT_UNMAP);
@@ -43,6 +44,7 @@ pub(crate) fn open_uffd(
     wanted = wanted.with(match method {
         Some(EvictionMethod::Move) => Features::WRITE_PROTECT.with(Features::WRITE_PROTECT_ASYNC),
         Some(EvictionMethod::Copy) if reclaim::protection_keeps_pins() => Features::WRITE_PROTECT,
+        _ if is_coherent => Features::WRITE_PROTECT,
         _ => Features::NONE,
     });
     let supported = match Uffd::supported() {

@@ -22,6 +22,7 @@ mod link_local;
 pub mod loaded_objects;
 pub mod lock;
 pub mod lost_memory;
+pub mod mapping_kind;
 pub mod memory;
 pub mod memory_left_for_others;
 pub mod neighbour;

@@ -6,14 +6,17 @@ use std::os::fd::OwnedFd;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous};
 
-use crate::memory::{PAGE_BYTES, Span};
+use crate::memory::{OwnMemory, PAGE_BYTES, Span};
 use crate::pagemap::Pagemap;
 use crate::swap;
+use crate::watched::bounds;
 
 /// Each covered range splits a mapping in two more, and a process may have 65,530.
 const RUNS_MAX: usize = 16_384;
 /// Pages for which one system call asks whether they are present.
 const ASKED_PAGES: usize = 4096;
+
+const NAME: &str = "weft-lost";
 
 /// A file in which every page is beyond the end.
 #[derive(Debug)]
@@ -25,7 +28,7 @@ impl EmptyFile {
     /// # Errors
     /// The process has too many files.
     pub fn new() -> io::Result<Self> {
-        Ok(Self(memfd_create("weft-lost", MemfdFlags::CLOEXEC)?))
+        Ok(Self(memfd_create(NAME, MemfdFlags::CLOEXEC)?))
     }
 
     /// Replaces whole pages. A userfaultfd reports that as an unmapping, and the call waits until its message is read. Threads
@@ -62,6 +65,32 @@ impl Span {
         let flags = MapFlags::PRIVATE | MapFlags::NORESERVE | MapFlags::FIXED;
         // SAFETY: as in `cover`.
         unsafe { mmap_anonymous(self.base().cast(), self.len(), ProtFlags::empty(), flags)? };
+        Ok(())
+    }
+
+    /// Makes the pages missing again that an earlier pager has poisoned or covered.
+    ///
+    /// # Errors
+    /// `/proc` cannot be read, or the process has too many mappings.
+    pub fn clear_marks(self, pagemap: &Pagemap) -> io::Result<()> {
+        let (first, end) = (self.base() as usize, (self.base() as usize).saturating_add(self.len()));
+        let maps = String::from_utf8_lossy(&std::fs::read("/proc/self/maps")?).into_owned();
+        let covers = maps.lines().filter(|line| line.contains(&format!(" /memfd:{NAME} "))).filter_map(bounds);
+        for (from, to) in covers.map(|(from, to)| (from.max(first), to.min(end))).filter(|(from, to)| from < to) {
+            let part = self.part(from - first, to - from).expect("within the span");
+            part.uncover().and_then(|()| part.allow_writing())?;
+        }
+        let (memory, mut parts) = (OwnMemory::open()?, Vec::new());
+        pagemap.resident(first as u64, end as u64, |from, to| {
+            parts.extend(self.part(from as usize - first, (to - from) as usize))
+        })?;
+        for part in parts.into_iter().filter(|part| part.fault_in().is_err()) {
+            let pages = (0..part.len()).step_by(PAGE_BYTES).filter_map(|offset| part.part(offset, PAGE_BYTES));
+            // Unlike a page without permissions, a poisoned one cannot be read in this way either.
+            pages
+                .filter(|page| memory.read(page.base() as u64, &mut [0]).is_err())
+                .for_each(|page| drop(page.discard()));
+        }
         Ok(())
     }
 

@@ -405,6 +405,30 @@ impl Mapping {
         Ok(mapping)
     }
 
+    /// Moves the pages of private anonymous memory to a new address, and leaves `span` mapped but empty. Pins stay valid. A
+    /// userfaultfd reports that as a remapping, and the call waits until its message is read.
+    ///
+    /// # Errors
+    /// The process has too many mappings, or the kernel is older than Linux 5.7.
+    pub fn set_aside(span: Span) -> io::Result<Self> {
+        let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_DONTUNMAP;
+        // SAFETY: the span stays mapped, and the kernel chooses an address that aliases nothing.
+        let base = unsafe { libc::syscall(libc::SYS_mremap, span.base, span.len, span.len, flags, 0_usize) };
+        if base == -1 {
+            return Err(io::Error::last_os_error());
+        }
+        let (file, writable, write_errors) = Default::default();
+        Ok(Self {
+            base: base as *mut u8,
+            len: span.len,
+            file,
+            writable,
+            is_shareable: false,
+            is_on_disk: false,
+            write_errors,
+        })
+    }
+
     /// Memory behind a memfd that can be shared with other processes: allocated completely, and mapped for writing here
     /// for the last time. Seals keep every process from shrinking it or punching holes, which would kill processes that
     /// touch it, and from creating further writable mappings. The descriptor that is kept was opened read-only. If the

@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, epoll, eventfd, poll};
+use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
 
 use crate::clock;
 
@@ -161,6 +162,31 @@ impl Waker {
     pub fn clear(&self) {
         let mut count = [0u8; 8];
         let _ = rustix::io::read(&self.eventfd, &mut count);
+    }
+}
+
+/// Ends a wait after less than a millisecond, which epoll's own timeout cannot before Linux 5.11.
+#[derive(Debug)]
+pub struct Timer(OwnedFd);
+
+impl Timer {
+    /// A timer that is not set.
+    pub fn new() -> io::Result<Self> {
+        Ok(Self(timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?))
+    }
+
+    /// Makes it readable after `time`, and not before. With `None`, it never becomes readable.
+    pub fn set(&self, time: Option<Duration>) {
+        let nanoseconds = time.map_or(0, |time| time.as_nanos().clamp(1, 999_999_999));
+        let (it_interval, it_value) = (Timespec::default(), Timespec { tv_sec: 0, tv_nsec: nanoseconds as _ });
+        // Fails only if the program has closed the descriptor.
+        let _ = timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &Itimerspec { it_interval, it_value });
+    }
+}
+
+impl AsFd for Timer {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }
 

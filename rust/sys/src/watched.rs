@@ -35,7 +35,7 @@ pub fn by_userfaultfd(span: Span) -> io::Result<bool> {
 }
 
 /// The address range in the first line of a mapping, `start-end rights …` in hexadecimal.
-fn bounds(line: &str) -> Option<(usize, usize)> {
+pub(crate) fn bounds(line: &str) -> Option<(usize, usize)> {
     let (start, end) = line.split_ascii_whitespace().next()?.split_once('-')?;
     Some((usize::from_str_radix(start, 16).ok()?, usize::from_str_radix(end, 16).ok()?))
 }

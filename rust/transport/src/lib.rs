@@ -56,6 +56,7 @@ pub use region::lender_error::LenderError;
 pub use region::own_pages_for_others::ClaimedPages;
 pub use region::pages_of_other_programs::{ClaimedSource, NODES_MAX};
 pub use region::pinned_parts::PART_BYTES;
+pub use region::range_network::RangeNetwork;
 pub use region::replicas::ExtentLenders;
 pub use transport_error::TransportError;
 pub use weft_sys::spin::{SLEEP_SLICE, Spin, Step};

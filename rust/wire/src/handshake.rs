@@ -30,6 +30,8 @@ pub const FEATURE_CHECKSUMS: u64 = 2;
 pub const FEATURE_ENCRYPTION: u64 = 4;
 /// Writes may have [`crate::Flags::FILL`].
 pub const FEATURE_FILL: u64 = 8;
+/// After the handshake, the connection carries the packets of a shared range in both directions, instead of requests.
+pub const FEATURE_DUPLEX: u64 = 16;
 
 /// How the explanation of a `tls_mismatch` begins if the client should connect again with derived certificates.
 pub const ENCRYPTION_REQUIRED: &str = "the cluster is encrypted";

@@ -35,8 +35,8 @@ pub use compressed_record::{Codec, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHe
 pub use control_message::{ControlMessage, ENVELOPE_BYTES, Greeting};
 pub use grant::{Grant, GrantError, Mode, Rights, grant_key, http_token};
 pub use handshake::{
-    ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_ENCRYPTION,
-    FEATURE_FILL, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket, tls_seed,
+    ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX,
+    FEATURE_ENCRYPTION, FEATURE_FILL, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket, tls_seed,
 };
 pub use header::{Flags, HEADER_BYTES, Header, Kind, MAGIC};
 pub use item::{ITEM_BYTES, Item};

@@ -7,12 +7,15 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use rangemap::RangeSet;
+use weft_page_io::duplex::Network;
 use weft_page_io::page_source::{PAGE, PageSink, PageSource};
 use weft_page_io::spawn;
 use weft_page_removal::{EvictionMethod, span_at};
 use weft_paging::PAGE_BYTES;
-use weft_paging::directory::PageDirectory;
+use weft_paging::directory::{Owner, PageDirectory};
 use weft_paging::residency::blocks_of;
+use weft_paging::sharing::Mode;
 use weft_paging::statistics::Snapshot;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
@@ -33,6 +36,9 @@ use crate::mapped_lender_memory::{SharedPart, SharedParts};
 use crate::options::{LocalBudget, Options, RegionMode, SERVERS};
 use crate::private_pages::sink::Sink;
 use crate::private_pages::storing::PrivateSink;
+use crate::sharing::range_loop::RangeLoop;
+use crate::sharing::shared_range::SharedRange;
+use crate::sharing::terms::terms_of;
 use crate::window::backend::Backend;
 use crate::window::window_state::{Origin, WindowState};
 
@@ -59,6 +65,16 @@ pub struct Compressed {
     pub memory_bytes: u64,
 }
 
+/// How a pager takes part in a shared range.
+pub struct Sharing {
+    /// `None` keeps its pages to itself.
+    pub mode: Option<Mode>,
+    /// Its node's number.
+    pub node: u32,
+    /// Its access to the other members.
+    pub network: Arc<dyn Network>,
+}
+
 /// A window served by fault threads.
 pub struct Pager {
     pub(crate) target: Arc<WindowState>,
@@ -78,6 +94,7 @@ pub struct Pager {
     /// The thread of [`WindowState::collector`], which ends last.
     collecting: Mutex<Option<JoinHandle<()>>>,
     released: AtomicBool,
+    range: Option<SharedRange>,
     /// The process that created the pager. A forked child has neither the window nor the threads.
     process: rustix::process::Pid,
 }
@@ -133,9 +150,9 @@ impl Pager {
         let mapping = Mapping::missing(len, mode != RegionMode::Read).map_err(PagerError::system("map the window"))?;
         let shared = SharedParts::map(mapping.span(), if mode == RegionMode::Read { shared } else { &[] });
         // If this fails, the mapping is dropped.
-        let target = WindowState::new(name, mapping.span(), mode, Origin::Homes(source), &shared, options)?;
+        let target = WindowState::new(name, mapping.span(), mode, Origin::Homes(source), None, &shared, options)?;
         redirect_libraries();
-        Self::serve(target, Memory { span: mapping.into_span(), ours: true }, sink, shared, options)
+        Self::serve(target, Memory { span: mapping.into_span(), ours: true }, sink, shared, None, options)
     }
 
     /// In a child process, serves the window of its parent for reading. `span` is the reserved address range, still
@@ -146,8 +163,8 @@ impl Pager {
     pub fn inherit(name: &str, span: Span, source: Arc<dyn PageSource>, options: &Options) -> Result<Self, PagerError> {
         span.allow_reading().map_err(PagerError::system("open the reserved window"))?;
         let shared = SharedParts::default();
-        let target = WindowState::new(name, span, RegionMode::Read, Origin::Homes(source), &shared, options)?;
-        Self::serve(target, Memory { span, ours: true }, None, shared, options)
+        let target = WindowState::new(name, span, RegionMode::Read, Origin::Homes(source), None, &shared, options)?;
+        Self::serve(target, Memory { span, ours: true }, None, shared, None, options)
     }
 
     /// Serves memory that the caller mapped: private, anonymous, whole pages, and still empty. The first touch of a
@@ -164,16 +181,33 @@ impl Pager {
         source: Option<Arc<dyn PageSource>>,
         options: &Options,
     ) -> Result<Self, PagerError> {
+        Self::share(name, span, directory, source, None, options)
+    }
+
+    /// As [`Pager::claim`], but the pages that `directory` does not know are those of a shared range. Their faults wait until
+    /// the [`range`](Self::range) is joined.
+    ///
+    /// # Errors
+    /// As there, or this memory or kernel cannot be shared in that way.
+    pub fn share(
+        name: &str,
+        span: Span,
+        directory: Arc<PageDirectory>,
+        source: Option<Arc<dyn PageSource>>,
+        sharing: Option<Sharing>,
+        options: &Options,
+    ) -> Result<Self, PagerError> {
         check_len(span.len())?;
         if !(span.base() as usize).is_multiple_of(PAGE) || directory.pages() < (span.len() / PAGE) as u64 {
             let detail = "the memory must be page-aligned, and its directory must cover exactly its pages".to_owned();
             return Err(PagerError::BadArgument { detail });
         }
+        let terms = sharing.as_ref().map(|sharing| terms_of(span, sharing.mode)).transpose()?.flatten();
         let origin = Origin::Directory(directory, source);
         let shared = SharedParts::default();
-        let target = WindowState::new(name, span, RegionMode::Private, origin, &shared, options)?;
+        let target = WindowState::new(name, span, RegionMode::Private, origin, terms, &shared, options)?;
         redirect_libraries();
-        Self::serve(target, Memory { span, ours: false }, None, shared, options)
+        Self::serve(target, Memory { span, ours: false }, None, shared, sharing, options)
     }
 
     fn serve(
@@ -181,6 +215,7 @@ impl Pager {
         memory: Memory,
         sink: Option<Sink>,
         shared: SharedParts,
+        sharing: Option<Sharing>,
         options: &Options,
     ) -> Result<Self, PagerError> {
         let span = memory.span;
@@ -197,11 +232,14 @@ impl Pager {
             threads: Mutex::new(Vec::with_capacity(options.threads + 4)),
             collecting: Mutex::default(),
             released: AtomicBool::new(false),
+            range: None,
             process: rustix::process::getpid(),
             target: Arc::new(target),
         };
         pager.watch_whole()?;
-        pager.start(options)?;
+        let is_alone = sharing.as_ref().is_some_and(|sharing| sharing.mode.is_none());
+        pager.start(sharing, options)?;
+        pager.range.iter().filter(|_| is_alone).try_for_each(SharedRange::join_alone)?;
         if options.inline_faults && matches!(pager.target.backend(), Backend::Userfaultfd { .. }) {
             pager.inline_faults = Mutex::new(Some(pager.serve_inline(options)?));
         }
@@ -240,7 +278,15 @@ impl Pager {
         InlineFaults::serve(self.memory.span, servers)
     }
 
-    fn start(&mut self, options: &Options) -> Result<(), PagerError> {
+    fn start(&mut self, sharing: Option<Sharing>, options: &Options) -> Result<(), PagerError> {
+        let (mut range, mut range_loop) = (None, None);
+        if let (Some(sharing), Some(terms), Origin::Directory(directory, _)) =
+            (sharing, self.target.terms(), self.target.origin())
+        {
+            let (calls, commands) = SharedRange::new(Arc::clone(&self.target), terms, sharing.node);
+            let made = RangeLoop::new(&self.target, Arc::clone(directory), terms, sharing.network, commands);
+            (range, range_loop) = (Some(calls), Some(made.map_err(PagerError::system("set up the shared range"))?));
+        }
         let threads = self.threads.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
         if let Backend::Userfaultfd { uffd, .. } = self.target.backend() {
             threads.push(self.target.keeper().start(uffd)?);
@@ -253,13 +299,20 @@ impl Pager {
         }
         for index in 0..options.threads {
             let engine = WindowFaults::new_loop(&self.target, Some(index), options);
-            let engine = engine.map_err(PagerError::system("create a fault loop"))?;
+            let mut engine = engine.map_err(PagerError::system("create a fault loop"))?;
+            engine.memory().range = range_loop.take();
             threads.push(spawn(&format!("weft-fault-{index}"), move || engine.serve()).map_err(PagerError::no_thread)?);
         }
+        self.range = range;
         if self.target.local().is_some() {
             Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink)).start(threads)?;
         }
         Ok(())
+    }
+
+    /// The shared range that the window is part of.
+    pub fn range(&self) -> Option<&SharedRange> {
+        self.range.as_ref()
     }
 
     /// The window's memory. It stays mapped until the pager is dropped; touching it after [`Pager::close`] raises
@@ -423,6 +476,13 @@ impl Pager {
         if rustix::process::getpid() != self.process || self.released.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
+        let (began, mut absent) = (clock::now(), RangeSet::new());
+        if let Some(range) = &self.range {
+            range.leave();
+            absent.extend(range.absent());
+        }
+        // Handing pages over takes as long as it makes progress.
+        let deadline = deadline + clock::since(began);
         let alone = self.gate.close(deadline);
         self.target.stop();
         if let Some(local) = self.target.local() {
@@ -435,7 +495,7 @@ impl Pager {
         let ended = self.join(deadline);
         // Waits for faults that are being served.
         drop(self.inline_faults.lock_unpoisoned().take());
-        let released = self.release();
+        let released = self.release(absent);
         self.target.collector().stop();
         // It holds the userfaultfd, and ends within its tick.
         drop(self.collecting.lock_unpoisoned().take().map(JoinHandle::join));
@@ -458,14 +518,23 @@ impl Pager {
         all
     }
 
-    /// Ends the registration. No thread can read a zero in place of a page's content, however late it comes.
-    fn release(&self) -> io::Result<()> {
+    /// Ends the registration. No thread can read a zero in place of a page's content, however late it comes. Other members
+    /// of the range have the `remote` pages.
+    fn release(&self, mut remote: RangeSet<u64>) -> io::Result<()> {
+        if let Origin::Directory(directory, _) = self.target.origin() {
+            let count = (self.target.page_bytes() / PAGE) as u64;
+            let whole = |run: Range<u64>| run.start / count * count..run.end.next_multiple_of(count);
+            if !self.target.is_coherent() {
+                directory.runs(|owner| owner == Owner::Local).into_iter().for_each(|run| remote.remove(whole(run)));
+            }
+            remote.extend(directory.runs(|owner| owner != Owner::Local).into_iter().map(whole));
+        }
         if let Backend::Signals(pages) = self.target.backend() {
             let span = self.memory.span;
             if self.memory.ours {
                 return pages.close(|| span.forbid());
             }
-            let remote = self.missing_remote(span.base() as u64, 0, span.len() as u64)?;
+            let remote = self.missing_remote(&remote, span.base() as u64, 0, span.len() as u64)?;
             return pages.close(|| unprotect(span, &remote));
         }
         let pieces = self.target.addresses().pieces().to_vec();
@@ -476,7 +545,7 @@ impl Pager {
             }
             self.shared.iter().try_for_each(|(_, span)| span.forbid())?;
         } else {
-            self.poison_remote()?;
+            self.poison(&remote)?;
         }
         // Unregister each piece where it is mapped now. (A range that `mremap` added or left behind is not a piece: it
         // stays registered until the process ends, and a touch of it waits instead of reading zeros.)
@@ -484,33 +553,25 @@ impl Pager {
     }
 
     /// In claimed memory, makes missing pages that other nodes own raise SIGBUS instead of reading as zeros.
-    fn poison_remote(&self) -> io::Result<()> {
-        let Origin::Directory(..) = self.target.origin() else { return Ok(()) };
+    fn poison(&self, remote: &RangeSet<u64>) -> io::Result<()> {
         let mut window = self.target.addresses_mut();
         for piece in window.pieces().to_vec() {
-            let parts = self.missing_remote(piece.address, piece.offset, piece.len)?;
+            let parts = self.missing_remote(remote, piece.address, piece.offset, piece.len)?;
             self.target.mark_parts_lost(&mut window, span_at(piece.address, piece.len), &parts)?;
         }
         Ok(())
     }
 
     /// The runs of such pages among the `len` bytes at `start`, which show the window from `offset` on.
-    fn missing_remote(&self, start: u64, offset: u64, len: u64) -> io::Result<Vec<Span>> {
-        let (mut next, mut missing) = (start, Vec::new());
-        self.target.backend().resident(start, start + len, |from, to| {
-            missing.push((next, from));
-            next = to;
-        })?;
-        missing.push((next, start + len));
-        let mut remote = Vec::<Range<u64>>::new();
-        for address in missing.into_iter().flat_map(|(start, end)| (start..end).step_by(PAGE)) {
-            match remote.last_mut() {
-                _ if self.target.is_local((offset + (address - start)) / PAGE_BYTES) => {}
-                Some(run) if run.end == address => run.end += PAGE_BYTES,
-                _ => remote.push(address..address + PAGE_BYTES),
-            }
+    fn missing_remote(&self, remote: &RangeSet<u64>, start: u64, offset: u64, len: u64) -> io::Result<Vec<Span>> {
+        let (shown, mut missing) = (offset / PAGE_BYTES..(offset + len) / PAGE_BYTES, RangeSet::new());
+        for run in remote.overlapping(&shown) {
+            let [from, to] =
+                [run.start.max(shown.start), run.end.min(shown.end)].map(|page| start + (page * PAGE_BYTES - offset));
+            missing.insert(from..to);
+            self.target.backend().resident(from, to, |from, to| missing.remove(from..to))?;
         }
-        Ok(remote.into_iter().map(|run| span_at(run.start, run.end - run.start)).collect())
+        Ok(missing.into_iter().map(|run| span_at(run.start, run.end - run.start)).collect())
     }
 }
 

@@ -153,7 +153,7 @@ impl Pager {
             page += pages;
         }
         if let Origin::Directory(directory, _) = self.target.origin() {
-            runs.retain(|(from, to)| (*from..*to).any(|page| matches!(directory.get_owner(page), Owner::Remote(_))));
+            runs.retain(|(from, to)| (*from..*to).any(|page| matches!(directory.entry(page), Owner::Remote(_))));
         }
         Ok(runs)
     }

@@ -37,6 +37,25 @@ pub trait Served: Memory<Reply = PageReply, Error = FetchError> {
     /// # Errors
     /// The userfaultfd can no longer be read.
     fn collect(&mut self, is_readable: bool, idle: Duration, faults: &mut Vec<Fault>) -> io::Result<()>;
+
+    /// What resolves some of its faults instead of the table.
+    fn resolver(&mut self) -> Option<&mut dyn Resolver> {
+        None
+    }
+}
+
+/// Resolves faults by a protocol of its own, in the same loop as a table.
+pub trait Resolver {
+    /// Takes a fault if it is for one of its pages.
+    fn take(&mut self, fault: &Fault) -> bool;
+    /// How many pages have a waiting thread.
+    fn waiting(&self) -> usize;
+    /// Receives during a wait. Returns whether [`advance`](Self::advance) has work.
+    fn poll(&mut self, reactor: &mut Reactor) -> bool;
+    /// Does all that can be done without blocking, and tells `reactor` what to wait for.
+    fn advance(&mut self, reactor: &mut Reactor);
+    /// Whether a peer's last packet was processed on this CPU, so that polling for the next would delay it.
+    fn shares_cpu(&self) -> bool;
 }
 
 /// How a loop runs.
@@ -68,6 +87,8 @@ pub struct FaultLoop<M> {
     fault_spin: Spin,
     follower: CpuFollower,
     last_fault: Instant,
+    /// How many pages wait for the memory's resolver.
+    resolving: usize,
     faults: Vec<Fault>,
     reads: Vec<Read>,
     done: Vec<Completion>,
@@ -95,6 +116,7 @@ impl<M: Served> FaultLoop<M> {
             reply_spins: std::array::from_fn(|_| Spin::new(options.spin).that_takes_turns().that_checks_cpu()),
             fault_spin: Spin::new(options.spin),
             follower: CpuFollower::new(Cpus::allowed().ok().filter(|_| options.follows)),
+            resolving: 0,
             faults: Vec::new(),
             reads: Vec::new(),
             done: Vec::new(),
@@ -108,7 +130,7 @@ impl<M: Served> FaultLoop<M> {
 
     /// Whether a thread waits for a page.
     pub fn has_faults(&self) -> bool {
-        self.table.waiting() > 0
+        self.table.waiting() + self.resolving > 0
     }
 
     /// Whether no thread waits and nothing remains to be installed.
@@ -127,7 +149,7 @@ impl<M: Served> FaultLoop<M> {
         }
         // With several faults pending, the program's other threads need the CPUs. A thread on this CPU cannot fault while
         // the loop polls.
-        let idle = match self.table.waiting() {
+        let idle = match self.table.waiting() + self.resolving {
             0 if !self.follower.shares_cpu() => self.reactor.wait(Some(&mut self.fault_spin)),
             1 => self.await_reply(),
             _ => self.reactor.wait(None),
@@ -159,11 +181,17 @@ impl<M: Served> FaultLoop<M> {
     fn await_reply(&mut self) -> io::Result<Duration> {
         let spin = &mut self.reply_spins[self.channel.last_lender() % LENDER_HISTORIES];
         let receive = &mut |reactor: &mut Reactor| {
+            if let Some(resolver) = self.memory.resolver().filter(|_| self.resolving > 0) {
+                return resolver.poll(reactor);
+            }
             self.channel.advance(reactor, &mut self.done);
             !self.done.is_empty()
         };
         let waited = self.reactor.wait_or_receive(Some(spin), Some(receive))?;
-        if spin.should_check_cpu() && !self.channel.shares_cpu() {
+        let resolver = self.memory.resolver().filter(|_| self.resolving > 0);
+        if spin.should_check_cpu()
+            && !resolver.map_or_else(|| self.channel.shares_cpu(), |resolver| resolver.shares_cpu())
+        {
             spin.peer_has_other_cpu();
         }
         Ok(waited)
@@ -177,7 +205,13 @@ impl<M: Served> FaultLoop<M> {
         for fault in self.faults.drain(..) {
             self.last_fault = now;
             self.follower.served(fault.thread);
-            self.table.add(fault);
+            if !self.memory.resolver().is_some_and(|resolver| resolver.take(&fault)) {
+                self.table.add(fault);
+            }
+        }
+        if let Some(resolver) = self.memory.resolver() {
+            resolver.advance(&mut self.reactor);
+            self.resolving = resolver.waiting();
         }
         self.table.request(&mut self.memory, now, &mut self.reads);
         for read in self.reads.drain(..) {

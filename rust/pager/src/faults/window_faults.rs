@@ -16,8 +16,9 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::Waker;
 
-use crate::engine::fault_loop::{FaultLoop, LoopOptions, Served};
+use crate::engine::fault_loop::{FaultLoop, LoopOptions, Resolver, Served};
 use crate::options::Options;
+use crate::sharing::range_loop::RangeLoop;
 use crate::window::arrived_pages::{Content, RunPart};
 use crate::window::restoring::Restorer;
 use crate::window::window_state::{Origin, WindowState};
@@ -36,6 +37,8 @@ pub(crate) struct WindowFaults {
     /// Lost pages whose lender responds again.
     recovering: VecDeque<Run>,
     across_lenders: Option<AcrossLenders>,
+    /// In the first loop of a window that is part of a shared range.
+    pub range: Option<RangeLoop>,
 }
 
 impl WindowFaults {
@@ -57,6 +60,7 @@ impl WindowFaults {
             split: LoadSplit::new(target.inboxes().len() as u32, clock::now()),
             restorer: Restorer::default(),
             recovering: VecDeque::new(),
+            range: None,
             // Inline faults have no thread that would receive it.
             across_lenders: index.filter(|_| options.scanned_lenders > 0).map(|_| {
                 AcrossLenders::new(
@@ -127,6 +131,7 @@ impl Served for WindowFaults {
             self.split.idled(idle);
             faults.retain(|fault| match self.split.loop_of(fault.thread, fault.since) {
                 0 => true,
+                _ if self.range.as_ref().is_some_and(|range| range.serves(fault.page)) => true,
                 other => {
                     inboxes[other].push(*fault);
                     false
@@ -134,6 +139,10 @@ impl Served for WindowFaults {
             });
         }
         Ok(())
+    }
+
+    fn resolver(&mut self) -> Option<&mut dyn Resolver> {
+        self.range.as_mut().map(|range| range as _)
     }
 }
 
@@ -143,9 +152,9 @@ impl Memory for WindowFaults {
 
     fn resolve_at_once(&mut self, fault: &Fault) -> bool {
         if let Origin::Directory(directory, _) = self.target.origin() {
-            match directory.get_owner(fault.page) {
+            match directory.entry(fault.page) {
                 Owner::Remote(_) => return false,
-                Owner::Unknown => drop(directory.claim_page(fault.page)),
+                Owner::Unknown => drop(directory.touch(fault.page)),
                 Owner::Local => {}
             }
             self.fill_with_zeros(fault);

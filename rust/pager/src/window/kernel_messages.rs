@@ -118,7 +118,9 @@ impl WindowState {
             Message::Remove { start, end } => {
                 self.content_dropped(window, start, end);
                 for piece in window.shown_in(start, end) {
-                    self.uncover(window, piece.offset / PAGE_BYTES, (piece.offset + piece.len) / PAGE_BYTES);
+                    let pages = piece.offset / PAGE_BYTES..(piece.offset + piece.len) / PAGE_BYTES;
+                    self.uncover(window, pages.start, pages.end);
+                    self.note_discarded(pages);
                 }
             }
             Message::Fork { .. } => unreachable!("a window does not request fork events"),

@@ -54,9 +54,17 @@ impl WindowState {
         if let Some(covers) = self.covers() {
             return self.cover(window, covers, whole, parts);
         }
-        let pages = parts.iter().flat_map(|part| (part.base() as u64..).step_by(PAGE).take(part.len() / PAGE));
-        // This fails if the page has arrived meanwhile, which is just as good.
-        pages.for_each(|address| drop(self.installer().poison(address, PAGE)));
+        for part in parts {
+            let (mut address, end) = (part.base() as u64, part.base() as u64 + part.len() as u64);
+            while address < end
+                && let Err(halt) = self.installer().poison(address, (end - address) as usize)
+            {
+                address += halt.done as u64;
+                // One call covers one mapping of the kernel. This fails if the page has arrived, which is just as good.
+                let _ = self.installer().poison(address, self.page_bytes());
+                address += self.page_bytes() as u64;
+            }
+        }
         Ok(())
     }
 

@@ -22,6 +22,7 @@ use weft_paging::directory::{Owner, PageDirectory};
 use weft_paging::inflight::{InFlight, Slot};
 use weft_paging::mapped_addresses::Window;
 use weft_paging::readahead::{Prefetcher, Run, WINDOW_PAGES_MAX};
+use weft_paging::sharing::{Mode, Terms};
 use weft_paging::statistics::Statistics;
 use weft_paging::touch_order::TouchRecorder;
 use weft_paging::written_ranges::RunSet;
@@ -76,6 +77,8 @@ pub(crate) struct WindowState {
     pages: u64,
     mode: RegionMode,
     origin: Origin,
+    /// `None` unless the window is part of a shared range.
+    terms: Option<Terms>,
     kernel: Kernel,
     /// One for each fault loop.
     inboxes: Vec<Inbox>,
@@ -117,6 +120,8 @@ struct Writes {
     have_ended: AtomicBool,
     unsent: Mutex<RunSet>,
     pinned: Mutex<PinnedWrites>,
+    /// The pages of a coherent range that the program has discarded since the fault loop last looked.
+    discarded: Mutex<Vec<Range<u64>>>,
 }
 
 /// What the home nodes failed to do.
@@ -132,6 +137,7 @@ impl WindowState {
         span: Span,
         mode: RegionMode,
         origin: Origin,
+        terms: Option<Terms>,
         shared: &SharedParts,
         options: &Options,
     ) -> Result<Self, PagerError> {
@@ -146,7 +152,12 @@ impl WindowState {
         let method = (leaves && mode != RegionMode::Read).then(EvictionMethod::of_this_machine);
         let announcer = Arc::new(Announcer::new(name));
         let backend = if !Uffd::is_unavailable() {
-            Backend::userfaultfd(open_uffd(mode, method, options)?)?
+            Backend::userfaultfd(open_uffd(
+                mode,
+                method,
+                terms.is_some_and(|terms| terms.mode == Mode::Coherent),
+                options,
+            )?)?
         } else if leaves {
             let parts: Vec<_> = window.pieces().iter().map(|piece| span_at(piece.address, piece.len)).collect();
             Backend::signals(span, &parts, mode != RegionMode::Read, Arc::clone(&announcer))?
@@ -170,6 +181,7 @@ impl WindowState {
             pages,
             mode,
             origin,
+            terms,
             kernel: Kernel {
                 window: RwLock::new(window),
                 backend,
@@ -215,6 +227,34 @@ impl WindowState {
         &self.origin
     }
 
+    /// The terms of its shared range.
+    pub fn terms(&self) -> Option<Terms> {
+        self.terms
+    }
+
+    /// Whether it is part of a coherent range.
+    pub fn is_coherent(&self) -> bool {
+        self.terms.is_some_and(|terms| terms.mode == Mode::Coherent)
+    }
+
+    /// The least that can be installed or marked as lost.
+    pub fn page_bytes(&self) -> usize {
+        self.terms.map_or(PAGE, |terms| terms.page_bytes as usize)
+    }
+
+    /// Records that the program has discarded pages, which the other members of a coherent range have to learn.
+    pub fn note_discarded(&self, pages: Range<u64>) {
+        if self.is_coherent() {
+            self.writes.discarded.lock_unpoisoned().push(pages);
+            self.inboxes[0].waker.wake();
+        }
+    }
+
+    /// The pages that were recorded since the last call.
+    pub fn take_discarded(&self) -> Vec<Range<u64>> {
+        std::mem::take(&mut self.writes.discarded.lock_unpoisoned())
+    }
+
     /// Where the pages are mapped. While this is held, no event is read and no page leaves.
     pub fn addresses(&self) -> RwLockReadGuard<'_, Window> {
         self.kernel.window.read_unpoisoned()
@@ -243,7 +283,7 @@ impl WindowState {
 
     /// Whether it ever does.
     pub fn causes_events(&self) -> bool {
-        self.covers().is_some() || self.method() == Some(EvictionMethod::Copy)
+        self.covers().is_some() || self.method() == Some(EvictionMethod::Copy) || self.is_coherent()
     }
 
     /// What marks lost pages; `None` if poison does.
@@ -399,17 +439,17 @@ impl WindowState {
         let rest = u32::try_from(self.pages - page).unwrap_or(u32::MAX);
         let run = source.run_at(page).min(rest).min(WINDOW_PAGES_MAX);
         let Origin::Directory(directory, _) = &self.origin else { return run };
-        let owner = directory.get_owner(page);
+        let owner = directory.entry(page);
         if !matches!(owner, Owner::Remote(_)) {
             return 0;
         }
-        (1..run).find(|&next| directory.get_owner(page + u64::from(next)) != owner).unwrap_or(run)
+        (1..run).find(|&next| directory.entry(page + u64::from(next)) != owner).unwrap_or(run)
     }
 
     /// Whether `page` is claimed memory that no other node owns.
     pub fn is_local(&self, page: u64) -> bool {
         let Origin::Directory(directory, _) = &self.origin else { return false };
-        !matches!(directory.get_owner(page), Owner::Remote(_))
+        !matches!(directory.entry(page), Owner::Remote(_))
     }
 
     /// The home node of `page`, for messages.

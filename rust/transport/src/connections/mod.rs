@@ -4,7 +4,7 @@
 //! upgrade             a faster transport beside TCP
 //! lane                requests of a thread that waits          nonblocking_lane: of a thread that never does
 //! nonblocking_tcp     frames and replies; pending_requests     tls, checksummed_stream: protect the bytes; tcpx
-//! tcp_connect,
+//! tcp_connect,                                                 duplex: packets in both directions, for shared ranges
 //! tcp_answers         the socket                               compression: fewer bytes on slow links
 //! ```
 
@@ -13,6 +13,7 @@ pub(crate) mod base_stream;
 pub(crate) mod checksummed_stream;
 pub(crate) mod compression;
 pub(crate) mod damage;
+pub(crate) mod duplex;
 pub(crate) mod lane;
 pub(crate) mod nonblocking_lane;
 pub(crate) mod nonblocking_tcp;

@@ -120,6 +120,15 @@ impl<R: Receiver> TcpConnection<R> {
         }
     }
 
+    /// Gives up the stream just after the handshake, with the serial number of the secret that the peer has proved.
+    pub(crate) fn into_stream(mut self) -> (BaseStream, u64) {
+        self.open = false;
+        (
+            std::mem::replace(&mut self.stream.base, BaseStream::Gone),
+            self.proved.as_ref().map_or(0, |(_, serial)| *serial),
+        )
+    }
+
     fn must_reconnect(&self) -> bool {
         self.unless_encrypted.as_ref().is_some_and(|encryption| encryption.is_required())
             || self.proved.as_ref().is_some_and(|(keyring, serial)| keyring.is_retired(*serial))

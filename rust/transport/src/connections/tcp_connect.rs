@@ -67,11 +67,22 @@ impl TcpLane {
         identity: &Identity,
         options: &ConnectOptions,
     ) -> Result<Self, TransportError> {
+        Self::connect_with(address, label, identity, options, 0)
+    }
+
+    /// As [`connect`](Self::connect), and also asks for these `features`.
+    pub(crate) fn connect_with(
+        address: SocketAddr,
+        label: &str,
+        identity: &Identity,
+        options: &ConnectOptions,
+        features: u64,
+    ) -> Result<Self, TransportError> {
         let deadline = clock::now() + options.timeout;
         let (mut keys, mut encrypts) = (identity.keyring.current(), identity.encryption.is_required());
         let mut options = options.clone();
         loop {
-            match Self::connect_once(address, label, identity, &keys, &options, encrypts) {
+            match Self::connect_once(address, label, identity, &keys, &options, encrypts, features) {
                 Err(TransportError::Refused { code: Code::TlsMismatch, detail, .. })
                     if !encrypts && detail.starts_with(ENCRYPTION_REQUIRED) =>
                 {
@@ -98,6 +109,7 @@ impl TcpLane {
         keys: &Keys,
         options: &ConnectOptions,
         encrypts: bool,
+        features: u64,
     ) -> Result<Self, TransportError> {
         let deadline = clock::now() + options.timeout;
         let unreachable = |cause| TransportError::Unreachable { peer: label.to_owned(), cause };
@@ -108,11 +120,17 @@ impl TcpLane {
             TcpDriven::before_handshake(stream, label, InputBuffer::new()),
             Spin::new(options.spin).that_takes_turns(),
         );
-        lane.shake_hands(identity, keys, deadline)?;
+        lane.shake_hands(identity, keys, features, deadline)?;
         Ok(lane)
     }
 
-    fn shake_hands(&mut self, identity: &Identity, keys: &Keys, deadline: Instant) -> Result<(), TransportError> {
+    fn shake_hands(
+        &mut self,
+        identity: &Identity,
+        keys: &Keys,
+        extra: u64,
+        deadline: Instant,
+    ) -> Result<(), TransportError> {
         let mut nonce = [0u8; 32];
         weft_sys::random::fill(&mut nonce)
             .map_err(|cause| TransportError::Unreachable { peer: self.peer().name.clone(), cause })?;
@@ -142,6 +160,7 @@ impl TcpLane {
         let is_plain = !self.connection.stream.base.is_encrypted();
         let features = FEATURE_ENCRYPTION
             | FEATURE_FILL
+            | extra
             | if watch.is_some() { FEATURE_COMPRESSION } else { 0 }
             | if is_plain && identity.has_checksums { FEATURE_CHECKSUMS } else { 0 };
         let last =

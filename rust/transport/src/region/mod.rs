@@ -28,6 +28,7 @@ mod page_channel;
 mod page_requests;
 pub(crate) mod pages_of_other_programs;
 pub(crate) mod pinned_parts;
+pub(crate) mod range_network;
 pub(crate) mod replicas;
 pub(crate) mod requests;
 mod router;

@@ -20,6 +20,8 @@ const READERS_MAX: Duration = Duration::from_secs(2);
 pub struct ClaimedPages {
     parts: Arc<PinnedParts>,
     memory: Span,
+    /// A coherent page is read like any other memory, which faults its current content in. It is never pinned.
+    is_coherent: bool,
 }
 
 impl ClaimedPages {
@@ -36,10 +38,11 @@ impl ClaimedPages {
             ));
         }
         let (directory, pagemap) = (PageDirectory::new(bytes / PAGE_BYTES), Pagemap::open()?);
+        memory.clear_marks(&pagemap)?;
         memory.drop_zero_pages(&pagemap)?;
         pagemap.resident(first, first + bytes, |start, end| {
             for page in (start - first) / PAGE_BYTES..(end - first) / PAGE_BYTES {
-                directory.claim_page(page);
+                directory.touch(page);
             }
         })?;
         Ok(Arc::new(directory))
@@ -50,8 +53,14 @@ impl ClaimedPages {
     ///
     /// # Errors
     /// A window of this node is already served.
-    pub fn serve(store: &Store, node: u32, memory: Span, source: &ClaimedSource) -> Result<(), Refusal> {
-        store.serve(&region_id(node), 0, Arc::new(Self { parts: Arc::clone(&source.parts), memory }))?;
+    pub fn serve(
+        store: &Store,
+        node: u32,
+        memory: Span,
+        source: &ClaimedSource,
+        is_coherent: bool,
+    ) -> Result<(), Refusal> {
+        store.serve(&region_id(node), 0, Arc::new(Self { parts: Arc::clone(&source.parts), memory, is_coherent }))?;
         if let Some(extent) = store.find(&region_id(node), 0) {
             let _ = source.parts.extent.set(Arc::downgrade(&extent));
         }
@@ -69,7 +78,8 @@ impl ClaimedPages {
 
 impl Pages for ClaimedPages {
     fn state(&self, page: u64) -> PageState {
-        match self.parts.directory.get_owner(page) {
+        match self.parts.directory.entry(page) {
+            _ if self.is_coherent => PageState::Present,
             Owner::Local => PageState::Present,
             Owner::Unknown => PageState::Zero,
             Owner::Remote(_) => PageState::Elsewhere,
@@ -81,6 +91,6 @@ impl Pages for ClaimedPages {
     }
 
     fn pinnable_part(&self, part: u64) -> Option<Range> {
-        self.parts.offer(part)
+        if self.is_coherent { None } else { self.parts.offer(part) }
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn region_id(node: u32) -> String {
 
 /// Where a claimed window's remote pages come from.
 pub struct ClaimedSource {
-    homes: Arc<Homes>,
+    pub(super) homes: Arc<Homes>,
     router: Arc<DirectoryRouter>,
     pub(crate) parts: Arc<PinnedParts>,
 }
@@ -51,7 +51,7 @@ impl Router for OneNode {
 
 impl Router for DirectoryRouter {
     fn locate(&self, page: u64) -> Result<Place, FetchError> {
-        match self.directory.get_owner(page) {
+        match self.directory.entry(page) {
             Owner::Remote(node) => OneNode(node).locate(page),
             Owner::Local | Owner::Unknown => Err(FetchError {
                 node: String::new(),
@@ -99,7 +99,7 @@ impl PageSource for ClaimedSource {
     }
 
     fn home(&self, page: u64) -> Arc<str> {
-        match self.router.directory.get_owner(page) {
+        match self.router.directory.entry(page) {
             Owner::Remote(node) => Arc::clone(&self.homes.lenders[node as usize]),
             Owner::Local | Owner::Unknown => self.homes.identity.name.as_str().into(),
         }

@@ -46,7 +46,7 @@ impl PinnedParts {
         let mut run_first = part * PART_PAGES;
         let mut longest = run_first..run_first;
         for page in part * PART_PAGES..(part + 1) * PART_PAGES {
-            if self.directory.get_owner(page) != Owner::Local {
+            if self.directory.entry(page) != Owner::Local {
                 run_first = page + 1;
             } else if page + 1 - run_first > longest.end - longest.start {
                 longest = run_first..page + 1;

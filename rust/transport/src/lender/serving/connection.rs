@@ -14,8 +14,8 @@ use weft_sys::memory::{Span, Spans};
 use weft_sys::readiness::Interest;
 use weft_sys::socket::Wait;
 use weft_wire::{
-    ClientHello, Code, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, Flags, HEADER_BYTES, Header, Hello, Kind, RANGE_BYTES,
-    Refusal, WireError, decode_ranges,
+    ClientHello, Code, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX, Flags, HEADER_BYTES, Header, Hello,
+    Kind, RANGE_BYTES, Refusal, WireError, decode_ranges,
 };
 
 use super::Counters;
@@ -29,6 +29,7 @@ use super::server_state::Shared;
 use crate::connections::base_stream::BaseStream;
 use crate::connections::compression::LinkWatch;
 use crate::connections::damage::is_damage;
+use crate::connections::duplex::DuplexStream;
 use crate::connections::stream::Stream;
 use crate::connections::tls::{self, TlsFault};
 
@@ -173,6 +174,16 @@ impl Connection {
         self.session.is_revoked(shared)
     }
 
+    /// Whether its handshake has ended, and it is to carry the packets of a shared range.
+    pub fn is_duplex(&self) -> bool {
+        self.session.has(FEATURE_DUPLEX) && self.outgoing.is_none()
+    }
+
+    /// Leaves such a connection to the pager.
+    pub fn hand_over(self, shared: &Shared) {
+        shared.duplexes.put(DuplexStream::new(self.stream.base, &shared.identity, self.session.secret_serial()));
+    }
+
     /// Whether a frame or an answer is in progress.
     pub fn is_busy(&self) -> bool {
         self.outgoing.is_some() || !matches!(self.phase, Phase::Head) || self.start < self.end
@@ -212,6 +223,7 @@ impl Connection {
         match self.phase {
             Phase::Closing => return self.drain(),
             Phase::Waiting { .. } => return Ok(false),
+            _ if self.is_duplex() => return Ok(false),
             _ => {}
         }
         if self.parse(shared)? {

@@ -281,6 +281,10 @@ impl EventLoop {
             self.end(token);
             return Turn::Gone;
         }
+        if connection.is_duplex() {
+            self.remove(token).into_iter().for_each(|connection| connection.hand_over(&self.shared));
+            return Turn::Gone;
+        }
         if turn == Turn::Unfinished && !self.unfinished.contains(&token) {
             self.unfinished.push(token);
         }
@@ -346,12 +350,17 @@ impl EventLoop {
     }
 
     fn end(&mut self, token: u64) {
-        if let Some(connection) = self.connections.remove(&token) {
-            let _ = self.poller.remove(connection.socket());
+        if let Some(connection) = self.remove(token) {
             socket::end(connection.socket());
-            self.mailbox.connections.fetch_sub(1, Ordering::Relaxed);
             Counters::add(&self.shared.counters.connections_closed, 1);
         }
+    }
+
+    fn remove(&mut self, token: u64) -> Option<Connection> {
+        let connection = self.connections.remove(&token)?;
+        let _ = self.poller.remove(connection.socket());
+        self.mailbox.connections.fetch_sub(1, Ordering::Relaxed);
+        Some(connection)
     }
 
     fn has_deadlines(&self) -> bool {

@@ -8,9 +8,9 @@ use std::sync::{Arc, Weak};
 use weft_sys::memory::Spans;
 use weft_wire::{
     CACHE_GRANT_TOPIC, CacheOperation, ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS,
-    FEATURE_COMPRESSION, FEATURE_ENCRYPTION, FEATURE_FILL, Flags, Header, Hello, Kind, PAGE_BYTES, RESERVED_BLOCKS,
-    Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, ServerHello, UNENCRYPTED_PEERS_TOPIC,
-    Unflushed,
+    FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_ENCRYPTION, FEATURE_FILL, Flags, Header, Hello, Kind, PAGE_BYTES,
+    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, ServerHello,
+    UNENCRYPTED_PEERS_TOPIC, Unflushed,
 };
 
 use super::Counters;
@@ -113,6 +113,11 @@ impl Session {
         Arc::clone(self.keys.get_or_insert_with(|| shared.identity.keyring.for_peer(hello.offset)))
     }
 
+    /// The serial number of the secret that the peer has named.
+    pub fn secret_serial(&self) -> u64 {
+        self.keys.as_ref().map_or(0, |keys| keys.serial)
+    }
+
     /// Whether the peer's secret has been retired since it connected.
     pub fn is_revoked(&self, shared: &Shared) -> bool {
         self.keys.as_ref().is_some_and(|keys| shared.identity.keyring.is_retired(keys.serial))
@@ -206,6 +211,7 @@ impl Session {
                 }
                 let supported = FEATURE_ENCRYPTION
                     | FEATURE_FILL
+                    | if shared.duplexes.is_open() { FEATURE_DUPLEX } else { 0 }
                     | if identity.compression == Compression::Off { 0 } else { FEATURE_COMPRESSION }
                     | if identity.has_checksums && !self.is_encrypted { FEATURE_CHECKSUMS } else { 0 };
                 self.features = header.offset & supported;

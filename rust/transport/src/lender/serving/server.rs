@@ -23,6 +23,7 @@ use super::server_config::ServerConfig;
 use super::server_state::Shared;
 use weft_wire::{Code, Grant, Refusal};
 
+use crate::connections::duplex::DuplexQueue;
 use crate::{Identity, Store};
 
 /// Serves extents to peers that hold grants.
@@ -138,6 +139,10 @@ impl Server {
     /// The extents it serves.
     pub fn store(&self) -> &Store {
         &self.shared.store
+    }
+
+    pub(crate) fn duplexes(&self) -> Arc<DuplexQueue> {
+        Arc::clone(&self.shared.duplexes)
     }
 
     /// Its counters.

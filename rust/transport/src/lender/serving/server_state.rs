@@ -10,6 +10,7 @@ use super::Counters;
 use super::inbox::{Inbox, Message, MessageSink};
 use super::unencrypted_peers::UnencryptedPeers;
 use super::without_rdma::{RESERVED_TOPICS, no_rdma};
+use crate::connections::duplex::DuplexQueue;
 use crate::{Identity, Store};
 
 /// State that all connections of a server share.
@@ -28,6 +29,8 @@ pub struct Shared {
     pub topic_queues: RwLock<Vec<(RangeInclusive<u64>, Arc<Inbox>)>>,
     /// Takes messages of its own topics directly, bypassing the inbox.
     pub sink: Option<Arc<dyn MessageSink>>,
+    /// Connections that the pager of a shared range takes over.
+    pub duplexes: Arc<DuplexQueue>,
     /// Milliseconds of the Unix clock, to check when grants expire.
     pub now_ms: fn() -> u64,
 }
@@ -43,6 +46,7 @@ impl Shared {
             inbox: Inbox::default(),
             topic_queues: RwLock::default(),
             sink,
+            duplexes: Arc::default(),
             now_ms,
         }
     }
