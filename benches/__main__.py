@@ -1,6 +1,6 @@
-"""`make bench`: paging, many threads, far memory, transfers under both congestion controls, under TLS and between
-neighbours, the registry, the control plane, journals, commitments, receipts, replicas, the owner of a lender,
-unpacking, slow links, arrays and many hosts.
+"""`make bench`: paging, many threads, shared ranges, far memory, transfers under both congestion controls, under TLS
+and between neighbours, the registry, the control plane, journals, commitments, receipts, replicas, the owner of a
+lender, unpacking, slow links, arrays and many hosts.
 
 It prints a table and writes all samples as JSON.
 
@@ -33,6 +33,7 @@ from benches.far import suite as far
 from benches.hosts import suite as hosts
 from benches.jobs import suites as small_jobs
 from benches.links import suite as links
+from benches.ranges import suite as ranges
 from benches.rounds import ROUNDS, Row, busy_process, end_run, floor_program, heading, in_turn, weft_program
 from benches.threads import suite as threads
 from benches.timed_transfers import COUNTS, row_of
@@ -99,6 +100,7 @@ def transfers(congestion: str, buffer_kib: int) -> list[Row]:
 SUITES = {
     "paging": paging,
     "threads": threads.run,
+    "ranges": ranges.run,
     "cubic": lambda: transfers("cubic", 0),
     "bbr": lambda: transfers("bbr", 128),
     "tls": tls.run,

@@ -19,13 +19,12 @@ with weft.Client() as client, suppress(ClusterExists):
 
 here, there = (mmap.mmap(-1, PAGE * PAGES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS) for _ in range(2))
 with (
-    weft.start_pager(there, PAGE * PAGES, node_id=1, total_nodes=2) as owner,
-    weft.start_pager(here, PAGE * PAGES, node_id=0, total_nodes=2) as borrower,
+    weft.start_pager(there, PAGE * PAGES, node_id=1, total_nodes=2),
+    weft.start_pager(here, PAGE * PAGES, node_id=0, total_nodes=2) as reader,
 ):
-    there[3 * PAGE : 3 * PAGE + 5] = b"hello"  # Node 1 touches page 3 first, so it owns it.
-    borrower.set_owner(3, weft.Remote(1))
+    there[3 * PAGE : 3 * PAGE + 5] = b"hello"  # Node 1 writes to page 3 first, so it owns it.
     print(bytes(here[3 * PAGE : 3 * PAGE + 5]).decode(), "from page 3 of node 1")
 
-    stats = borrower.stats()
+    stats = reader.stats()
     print(f"{stats.remote_faults} remote fault, {stats.median_latency_us} us")
-    print("page 3 belongs to", borrower.get_owner(3))
+    print("page 3 belongs to", reader.get_owner(3))

@@ -178,7 +178,7 @@ test-zswap: build  ## weft run in a guest with cgroup v2: shared cgroups, OOM ki
 	@$(PYTHON) -m harness.guests -- $(PYTHON) -m tests.hardware.jobs_in_cgroup_v2
 	@$(PYTHON) -m harness.guests -- $(PYTHON) -m tests.hardware.swap_behind_zswap
 
-test-kernels: build  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks gate sweep" select
+test-kernels: build  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager ranges hosts forks gate sweep" select
 	@$(SET_UP) tools guests modules sweep
 	@$(PYTHON) -m tests.kernels.suite $(addprefix --kernel ,$(KERNELS)) $(OPTIONS) $(PARTS)
 
@@ -198,6 +198,7 @@ test-gpu: build  ## GPU memory of 8 B to 1 GiB between two processes; on a GPU w
 sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
 	@$(SET_UP) tools stress
 	@SEEDS=$(call SEED_COUNT,200) SEED=$(SEED) cargo test --quiet --package weft-paging --test fault_simulation
+	@SEEDS=$(call SEED_COUNT,10000) SEED=$(SEED) cargo test --quiet --release --package weft-paging --test sharing_simulation
 	@SEEDS=$(call SEED_COUNT,200) SEED=$(SEED) cargo test --quiet --package weft-run-policy --test simulation
 	@SEEDS=$$(( 100 * $(call SEED_COUNT,200) )) SEED=$(SEED) cargo test --quiet --package weft-transport --test connections fuzzing
 	@for hidden in none after-6.1 after-5.10; do \

@@ -15,8 +15,10 @@ HOME = "/mnt/home"
 _DEVICE = Path("/dev/userfaultfd")
 
 
-def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None, first: Sequence[str] = ()) -> list[str]:
-    """The words before such a command. It has a loopback of its own, on which nothing listens. Needs root.
+def as_ordinary_user(
+    *, may_serve_faults: bool, python: Path | None = None, first: Sequence[str] = (), has_own_network: bool = True
+) -> list[str]:
+    """The words before such a command. By default it has a loopback of its own, on which nothing listens. Needs root.
 
     With `may_serve_faults` the user may open /dev/userfaultfd, as after the `setfacl` of the recipe. `python` is an
     interpreter other than this one that the user must be able to run. Root runs the commands in `first` before.
@@ -35,7 +37,7 @@ def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None, firs
         f"cd {HOME}",
         f'exec setpriv --reuid {USER} --regid {USER} --clear-groups env HOME={HOME} "$@"',
     ]
-    return ["unshare", "--mount", "--net", "sh", "-ec", "\n".join(steps), "sh"]
+    return ["unshare", "--mount", *(["--net"] if has_own_network else []), "sh", "-ec", "\n".join(steps), "sh"]
 
 
 def own_device(user: int) -> list[str]:

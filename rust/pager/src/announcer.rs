@@ -13,6 +13,7 @@ const REPORTED_PAGES_MAX: u32 = 8;
 /// The causes of a loss in a shared range.
 pub(crate) const NO_HOLDER: &str = "no_holder";
 pub(crate) const UNANSWERED: &str = "unanswered";
+pub(crate) const NO_HUGE_PAGE: &str = "no_huge_page";
 pub(crate) const NOT_MEMBER: &str = "not_member";
 /// What helps if a member of a range does not respond.
 pub(crate) const AWAIT_OR_REMOVE: &str = "Resume that node's pager, or if its machine is gone, run `weft node remove`.";
@@ -60,6 +61,7 @@ impl Announcer {
             "not_inherited" => "Attach the region in this process, or start workers by `spawn` instead of `fork`.",
             "grant_expired" => "The attachment was not renewed: attach the region again.",
             NO_HOLDER => "Its content is gone: stop all pagers of the range, and start them again.",
+            NO_HUGE_PAGE => "Raise vm.nr_hugepages, or map the memory without MAP_NORESERVE.",
             UNANSWERED => AWAIT_OR_REMOVE,
             NOT_MEMBER => "Give each pager its own node number, and start this one again.",
             _ => "Check `weft status`, then attach the region again.",

@@ -223,11 +223,13 @@ impl Span {
 
     /// As [`discard`](Self::discard), for memory that `mlockall` may have locked. It is unlocked then.
     pub fn unlock_and_discard(self) -> io::Result<()> {
-        self.discard().or_else(|_| {
-            // SAFETY: unlocking changes no content.
-            unsafe { munlock(self.base.cast(), self.len)? };
-            self.discard()
-        })
+        self.discard().or_else(|_| self.unlock().and_then(|()| self.discard()))
+    }
+
+    /// Undoes `mlock` for the range.
+    pub fn unlock(self) -> io::Result<()> {
+        // SAFETY: unlocking changes no content.
+        Ok(unsafe { munlock(self.base.cast(), self.len)? })
     }
 
     /// Makes forked children begin without the pages of this range.

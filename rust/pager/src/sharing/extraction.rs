@@ -1,8 +1,8 @@
-//! Takes single pages out of a coherent range, even while threads keep writing to them, and without losing a write through a pin.
+//! Takes single pages out of a coherent range, even while threads keep using them, and without losing a write through a pin.
 //!
-//! `UFFDIO_MOVE` does that in one call. Copying cannot, because it leaves a page that was written meanwhile, and write protection
-//! would detach its pins on Linux 5.9 to 5.18. So on older kernels `mremap` first sets the page *aside*, where no thread
-//! reaches it, and it waits there until its pins are released.
+//! `UFFDIO_MOVE` does that in one call, unless the page is pinned. Copying cannot, because it leaves a page that was written
+//! meanwhile, and write protection would detach its pins on Linux 5.9 to 5.18. So in those cases `mremap` first sets the page
+//! *aside*, where no thread can write to it or pin it again, and it waits there until its pins are released.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,9 +12,10 @@ use weft_page_io::page_source::PAGE;
 use weft_page_removal::{Copier, EvictionMethod, Mover, Pages, Remover, Source, span_at};
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
-use weft_paging::sharing::Fetched;
+use weft_paging::sharing::{Bytes, Fetched};
 use weft_sys::clock;
-use weft_sys::memory::Mapping;
+use weft_sys::memory::{Mapping, Span};
+use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Features, Message, Uffd};
 
 use crate::window::window_state::WindowState;
@@ -23,12 +24,14 @@ enum Method {
     /// The first `used` pages of the staging memory are occupied. They are freed together, which flushes the TLBs once.
     Move { mover: Mover, used: usize },
     /// `uffd` has the pages that are aside, and no thread serves it.
-    Copy { copier: Copier, uffd: Uffd, aside: BTreeMap<u64, (Mapping, Instant)> },
+    Copy { copier: Copier, uffd: Uffd },
 }
 
 pub(super) struct Extractor {
     method: Method,
     staging: Mapping,
+    /// By page, each with the time when it was set aside.
+    aside: BTreeMap<u64, (Mapping, Instant)>,
 }
 
 impl Extractor {
@@ -39,75 +42,85 @@ impl Extractor {
         let method = if EvictionMethod::of_this_machine() == EvictionMethod::Move {
             Method::Move { mover: Mover::new(staging.span())?, used: 0 }
         } else {
-            let uffd = Uffd::open(Features::WRITE_PROTECT.with(Features::SIGBUS))?;
-            Method::Copy { copier: Copier::new()?, uffd, aside: BTreeMap::new() }
+            Method::Copy { copier: Copier::new()?, uffd: Uffd::open(Features::WRITE_PROTECT.with(Features::SIGBUS))? }
         };
-        Ok(Self { method, staging })
-    }
-
-    /// Whether it is faster than `madvise` for a page whose content is not needed.
-    pub fn moves(&self) -> bool {
-        matches!(self.method, Method::Move { .. })
+        Ok(Self { method, staging, aside: BTreeMap::new() })
     }
 
     /// Where a page is and since when, if it is aside.
     pub fn aside(&self, page: u64) -> Option<(u64, Instant)> {
-        let Method::Copy { aside, .. } = &self.method else { return None };
-        aside.get(&page).map(|(mapping, since)| (mapping.base() as u64, *since))
+        self.aside.get(&page).map(|(mapping, since)| (mapping.base() as u64, *since))
     }
 
-    /// Unmaps a page, and returns its content; `None` while it is pinned, locked or not writable.
-    pub fn take(&mut self, target: &WindowState, page: u64) -> Option<Fetched> {
-        let mut window = target.settled(|| target.addresses_mut());
-        let Some((address, _)) = window.address_of(page * PAGE_BYTES) else { return Some(Fetched::Unmapped) };
-        let (pagemap, staging) = (&**target.pagemap(), self.staging.span());
-        let is_present = |address| pagemap.resident_bits(address).map_or(true, |bits| bits & 1 == 1);
-        let place = match &mut self.method {
-            Method::Move { mover, used } => {
-                if *used == BLOCK_PAGES as usize {
-                    staging.unlock_and_discard().ok()?;
-                    *used = 0;
-                }
-                let place = staging.part(*used * PAGE, PAGE).expect("it has a free page");
-                if !mover.take_one(address, place, pagemap) {
-                    return (!is_present(address)).then_some(Fetched::Zeros);
-                }
-                *used += 1;
-                place
-            }
-            Method::Copy { copier, uffd, aside } => {
-                if !aside.contains_key(&page) {
-                    let (moved, mut messages) =
-                        target.collector().during(|| Mapping::set_aside(span_at(address, PAGE_BYTES)));
-                    let to = moved.as_ref().map_or(0, |moved| moved.base() as u64);
-                    messages.retain(|message| *message != Message::Remap { from: address, to, len: PAGE_BYTES });
-                    // Otherwise every further step would be an event.
-                    let _ = target.uffd().unregister(to, PAGE);
-                    target.handle_messages(&mut window, messages);
-                    let moved = moved.ok()?;
-                    let _ = uffd.register(moved.span(), true);
-                    aside.insert(page, (moved, clock::now()));
-                }
-                let pages = Pages { base: aside[&page].0.base() as u64, bits: 1 };
-                if !is_present(pages.base) {
-                    aside.remove(&page);
-                    return Some(Fetched::Zeros);
-                }
-                let source = Source { uffd, pagemap, has_moved: &|| false, repeated: &|_| 0, gaps: 0 };
-                let take = || {
-                    copier.prepare(pages, pagemap);
-                    copier.take(pages, staging, source).is_ok_and(|taken| taken.pages == 1)
-                };
-                if !take() {
-                    weft_sys::reclaim::collect_new_pages();
-                    take().then_some(())?;
-                }
-                aside.remove(&page);
-                staging
-            }
-        };
-        let mut content = [0; PAGE];
-        place.part(0, PAGE).expect("at least a page").copy_to(&mut content);
-        Some(Fetched::Bytes(content.into()))
+    /// Unmaps a page and returns its content, if that takes only one call. The window must be locked.
+    pub fn move_out(&mut self, address: u64, pagemap: &Pagemap) -> Option<Bytes> {
+        let Method::Move { mover, used } = &mut self.method else { return None };
+        if *used == BLOCK_PAGES as usize {
+            self.staging.span().unlock_and_discard().ok()?;
+            *used = 0;
+        }
+        let place = self.staging.span().part(*used * PAGE, PAGE).expect("it has a free page");
+        mover.take_one(address, place, pagemap).then(|| {
+            *used += 1;
+            content_of(place)
+        })
     }
+
+    /// Unmaps a writable page, and returns its content; `None` while it is pinned.
+    pub fn take(&mut self, target: &WindowState, page: u64) -> Option<Fetched> {
+        let pagemap = target.pagemap();
+        if !self.aside.contains_key(&page) {
+            let mut window = target.settled(|| target.addresses_mut());
+            let Some((from, _)) = window.address_of(page * PAGE_BYTES) else { return Some(Fetched::Unmapped) };
+            if let Some(bytes) = self.move_out(from, pagemap) {
+                return Some(Fetched::Bytes(bytes));
+            }
+            let (moved, mut messages) = target.collector().during(|| Mapping::set_aside(span_at(from, PAGE_BYTES)));
+            let to = moved.as_ref().map_or(0, |moved| moved.base() as u64);
+            messages.retain(|message| *message != Message::Remap { from, to, len: PAGE_BYTES });
+            // Otherwise every further step would be an event.
+            let _ = target.uffd().unregister(to, PAGE);
+            target.handle_messages(&mut window, messages);
+            self.keep_aside(page, moved.ok()?);
+        }
+        let address = self.aside[&page].0.base() as u64;
+        let fetched = if pagemap.resident_bits(address).is_ok_and(|bits| bits & 1 == 0) {
+            Fetched::Zeros
+        } else {
+            Fetched::Bytes(self.move_out(address, pagemap).or_else(|| self.copy_out(address, pagemap))?)
+        };
+        self.aside.remove(&page);
+        Some(fetched)
+    }
+
+    fn keep_aside(&mut self, page: u64, moved: Mapping) {
+        // The program may have protected or locked it. If a step fails, the page counts as pinned.
+        let _ = (moved.span().allow_writing(), moved.span().unlock());
+        if let Method::Copy { uffd, .. } = &self.method {
+            let _ = uffd.register(moved.span(), true);
+        }
+        self.aside.insert(page, (moved, clock::now()));
+    }
+
+    fn copy_out(&self, address: u64, pagemap: &Pagemap) -> Option<Bytes> {
+        let Method::Copy { copier, uffd } = &self.method else { return None };
+        let (pages, place) = (Pages { base: address, bits: 1 }, self.staging.span());
+        let source = Source { uffd, pagemap, has_moved: &|| false, repeated: &|_| 0, gaps: 0 };
+        let take = || {
+            copier.prepare(pages, pagemap);
+            copier.take(pages, place, source).is_ok_and(|taken| taken.pages == 1)
+        };
+        let again = || {
+            weft_sys::reclaim::collect_new_pages();
+            take()
+        };
+        (take() || again()).then(|| content_of(place))
+    }
+}
+
+/// The first page of the staging memory at `place`.
+fn content_of(place: Span) -> Bytes {
+    let mut content = [0; PAGE];
+    place.part(0, PAGE).expect("at least a page").copy_to(&mut content);
+    content.into()
 }

@@ -20,7 +20,7 @@ use weft_sys::memory::{Mapping, Span};
 use weft_sys::memory_left_for_others;
 use weft_sys::uffd::{Halt, Why};
 
-use crate::announcer::{NO_HOLDER, NOT_MEMBER, UNANSWERED};
+use crate::announcer::{NO_HOLDER, NO_HUGE_PAGE, NOT_MEMBER, UNANSWERED};
 use crate::sharing::extraction::Extractor;
 use crate::window::backend::{Backend, PageReader};
 use crate::window::window_state::WindowState;
@@ -42,6 +42,7 @@ pub(super) struct RangeMemory {
     extractor: Option<Extractor>,
     /// How much more may be inherited before the next look; `None` once a page was refused.
     inheritable_bytes: Option<u64>,
+    has_refilled: bool,
 }
 
 impl RangeMemory {
@@ -56,6 +57,7 @@ impl RangeMemory {
             calls: BTreeMap::new(),
             overdue: Vec::new(),
             inheritable_bytes: Some(0),
+            has_refilled: false,
         })
     }
 
@@ -102,6 +104,16 @@ impl RangeMemory {
                     self.mark_lost(page, &FetchError::not_installed(&error));
                     return false;
                 }
+                // Some kernels report the lack of a free huge page like a page that is present.
+                Err(Halt { why: Why::Present, .. }) if len > PAGE && !self.is_mapped(address) => {
+                    drop(window);
+                    let detail = "no huge page is free".to_owned();
+                    self.mark_lost(
+                        page,
+                        &FetchError { node: "here".to_owned(), code: NO_HUGE_PAGE, detail, temporary: false },
+                    );
+                    return false;
+                }
                 Err(_) => {
                     let _ = target.installer().wake(address, len);
                     return true;
@@ -132,6 +144,12 @@ impl RangeMemory {
     fn address_of(&self, page: u64) -> Option<u64> {
         let mapped = || self.target.addresses().address_of(page * self.terms.page_bytes).map(|(address, _)| address);
         self.aside(page).map(|(address, _)| address).or_else(mapped)
+    }
+
+    fn is_mapped(&self, address: u64) -> bool {
+        let mut is_found = false;
+        self.target.backend().resident(address, address + self.terms.page_bytes, |_, _| is_found = true).is_err()
+            || is_found
     }
 
     fn aside(&self, page: u64) -> Option<(u64, Instant)> {
@@ -205,15 +223,7 @@ impl Host for RangeMemory {
     }
 
     fn is_present(&mut self, page: u64) -> bool {
-        let mut is_present = self.aside(page).is_some();
-        if let Some(address) = self.address_of(page) {
-            is_present |= self
-                .target
-                .backend()
-                .resident(address, address + self.terms.page_bytes, |_, _| is_present = true)
-                .is_err();
-        }
-        is_present
+        self.aside(page).is_some() || self.address_of(page).is_some_and(|address| self.is_mapped(address))
     }
 
     fn copy(&mut self, page: u64) -> Fetched {
@@ -234,11 +244,14 @@ impl Host for RangeMemory {
     }
 
     fn discard(&mut self, page: u64) -> bool {
-        if self.extractor.as_ref().is_some_and(Extractor::moves) && self.take(page).is_some() {
-            return true;
-        }
         let mut window = self.target.settled(|| self.target.addresses_mut());
         let Some((address, _)) = window.address_of(page * PAGE_BYTES) else { return true };
+        // Moving is faster, because it causes no event.
+        if self.extractor.as_mut().is_some_and(|extractor| extractor.move_out(address, self.target.pagemap()).is_some())
+        {
+            self.note_unmapped(page);
+            return true;
+        }
         let (discarded, messages) =
             self.target.collector().during(|| span_at(address, PAGE_BYTES).unlock_and_discard());
         let own = OwnEvents { removed: std::iter::once(address..address + PAGE_BYTES).collect(), unmapped: Vec::new() };
@@ -264,10 +277,14 @@ impl Host for RangeMemory {
 
     fn count_fault(&mut self, waited: Duration, resolution: Resolution) {
         let (statistics, waited_us) = (self.target.statistics(), waited.as_micros() as u64);
-        if resolution == Resolution::Local {
+        if matches!(resolution, Resolution::Local | Resolution::Refilled) {
             statistics.record_local(waited_us)
         } else {
             statistics.record_remote(waited_us)
+        }
+        if resolution == Resolution::Refilled && !std::mem::replace(&mut self.has_refilled, true) {
+            let what = "this node writes to pages that were lost with its previous process; they start as zeros";
+            self.target.lost().announcer().warn(what);
         }
         if let Resolution::Fetched(node) = resolution {
             self.target.tally().count_fetched(&node.to_string(), self.terms.page_bytes);

@@ -149,7 +149,7 @@ pub enum Content {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Answer {
-    /// The member holds the pages up to `end`. It is sent `content` unless it has a copy. If a written copy of another member
+    /// The member holds the pages up to `end`. It is sent `content` unless it has a copy, or refills a lost page. If a written copy of another member
     /// was recalled, `owner` is the node that owned the page.
     Granted { is_exclusive: bool, end: u64, content: Option<Content>, owner: Option<u32> },
     /// A private copy of the page of `owner`.

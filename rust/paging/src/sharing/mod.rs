@@ -108,6 +108,8 @@ pub enum Loss {
 pub enum Resolution {
     /// No other member's written copy.
     Local,
+    /// The same, for a write to a page that was lost with this node's previous process.
+    Refilled,
     /// That such copies were discarded.
     Invalidated,
     /// The content from this node.

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weft_page_io::FetchError;
-use weft_page_io::page_source::{PageChannel, PageSource};
+use weft_page_io::page_source::{PageChannel, PageSource, RUN_PAGES_MAX};
 use weft_paging::directory::{Owner, PageDirectory};
 use weft_wire::{Grant, Mode, PAGE_BYTES, Rights};
 
@@ -45,7 +45,7 @@ struct OneNode(u32);
 
 impl Router for OneNode {
     fn locate(&self, page: u64) -> Result<Place, FetchError> {
-        Ok(Place { extent: self.0 as usize, offset: page * PAGE_BYTES, pages: 1 })
+        Ok(Place { extent: self.0 as usize, offset: page * PAGE_BYTES, pages: RUN_PAGES_MAX.into() })
     }
 }
 

@@ -226,6 +226,13 @@ impl Member {
         }
         let waited = host.now().saturating_duration_since(since);
         let remote = |owner| if is_fetched { Resolution::Fetched(owner) } else { Resolution::Invalidated };
-        host.count_fault(waited, owner.map_or(Resolution::Local, remote));
+        let is_refilled = owner.is_none()
+            && !is_fetched
+            && self.terms.mode == Mode::FirstTouch
+            && !self.pages.get(ask.pages.start).is_held();
+        host.count_fault(
+            waited,
+            if is_refilled { Resolution::Refilled } else { owner.map_or(Resolution::Local, remote) },
+        );
     }
 }

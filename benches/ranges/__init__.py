@@ -1,0 +1,1 @@
+"""The shared ranges of `start_pager`."""

@@ -1,0 +1,245 @@
+"""Pagers that share a range: owners, coherence, and members that join, stop, hang and die."""
+
+import mmap
+import os
+import secrets
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+
+import weft
+from harness.waiting import wait_until
+from tests.process.conftest import Pool
+from tests.process.pager.members import SIGBUS, Member, arguments, together
+from weft.model.errors import BadArgument, NotSupported
+
+pytestmark = pytest.mark.process
+
+MODES = ("first-touch", "coherent")
+MAP_NORESERVE, MAP_HUGETLB = 0x4000, 0x40000
+HUGE = {"size_bytes": 8 << 20, "flags": mmap.MAP_PRIVATE | MAP_HUGETLB}
+Start = Callable[..., list[Member]]
+
+
+@pytest.fixture
+def start(pool: Pool, library: Path) -> Iterator[Start]:
+    """Starts these nodes of a new range of four, in this order. Without a mode, their pagers are not started."""
+    name = secrets.token_hex(4)
+
+    def start(sharing: str | None, *nodes: int, hidden: str = "", **memory: int) -> list[Member]:
+        settings = {"WEFT_PAGER_RANGE": name} | ({"WEFT_HIDE_KERNEL_FEATURES": hidden} if hidden else {})
+        members = [
+            Member(pool.run("range_member", *arguments(library, node, 4, **memory), **settings)) for node in nodes
+        ]
+        for member in members if sharing else ():
+            failure = member(f"start(sharing={sharing!r})")
+            if str(failure).startswith("NotSupported"):
+                pytest.skip(failure)
+            assert failure is None
+        return members
+
+    yield start
+    for node in range(4):
+        httpx.delete(f"{pool.url}/nodes/{node}")
+
+
+@pytest.fixture
+def huge_pages() -> Iterator[None]:
+    setting = Path("/proc/sys/vm/nr_hugepages")
+    if not os.access(setting, os.W_OK):
+        pytest.skip("it needs root to reserve huge pages")
+    before = int(setting.read_text())
+    setting.write_text(str(before + 12))
+    try:
+        if int(setting.read_text()) < before + 12:
+            pytest.skip("this machine cannot reserve 24 MiB of huge pages")
+        yield
+    finally:
+        setting.write_text(str(before))
+
+
+@pytest.mark.parametrize("hidden", ["", "userfaultfd"])
+def test_first_write_claims_a_page_for_all_nodes(start: Start, hidden: str) -> None:
+    first, second, third = members = start("first-touch", 0, 1, 2, hidden=hidden)
+    assert second("add(7, 1), pager.get_owner(1) == weft.Local()") == ([7], True)
+    assert first("read(1), pager.get_owner(1).node_id, pager.stats().remote_faults") == ([7], 1, 1)
+    # A copy is private, and so is a second writer's page.
+    assert (second("add(1, 1)"), first("add(10, 1)"), third("read(1)")) == ([8], [17], [8])
+    # Reading claims nothing, although no fault reports the write that follows it.
+    assert (first("read(20), pager.get_owner(20) == weft.Unknown()"), second("read(20)")) == (([0], True), [0])
+    assert (second("add(3, 20)"), third("read(20), pager.get_owner(20).node_id")) == ([3], ([3], 1))
+    # Neither do the pages that a scan takes ahead.
+    first("add(1, *range(100, 200))")
+    assert (second("add(2, 200)"), third("read(199, 200, 201)")) == ([2], [1, 2, 0])
+    assert sum(together(members, "sum(map(pager.claim_page, range(300, 364)))")) == 64
+
+
+@pytest.mark.parametrize("hidden", ["", "after-5.10"])
+def test_coherent_pages_lose_no_increment(start: Start, hidden: str) -> None:
+    members = start("coherent", 0, 1, 2, hidden=hidden)
+    count = sum(together(members, "increment(5, turns=30, threads=2)"))
+    assert together(members, "read(5)") == [[count]] * 3
+    assert sum(together(members, "call('race', 100, 300)")) == 300
+    assert "cannot be used with coherent sharing" in members[0]("pager.set_owner(0, weft.Remote(1))")
+
+
+@pytest.mark.parametrize("hidden", ["", "after-5.10"])
+def test_direct_read_into_a_recalled_page_arrives(start: Start, tmp_path: Path, hidden: str) -> None:
+    if os.geteuid() and Path("/proc/sys/vm/unprivileged_userfaultfd").read_text() == "0\n":
+        pytest.skip("a system call cannot fault without the privilege")
+    (tmp_path / "blocks").write_bytes(b"".join(number.to_bytes(8, "little") * 512 for number in range(1, 501)))
+    try:
+        os.close(os.open(tmp_path / "blocks", os.O_RDONLY | os.O_DIRECT))
+    except OSError:
+        pytest.skip("this file system has no O_DIRECT")
+    reader, writer = start("coherent", 0, 1, hidden=hidden)
+    reader.child.say("all(read(3)[0] >= 0 for _ in iter(lambda: read(3), [500]))")
+    assert writer(f"read_directly({str(tmp_path / 'blocks')!r}, 3, 500)") == 0
+    assert reader.result() is True
+    assert writer("pager.stats().remote_faults") > 1
+
+
+def test_discarding_a_coherent_page_writes_zeros(start: Start) -> None:
+    first, second = start("coherent", 0, 1)
+    assert (first("add(1, 1, 3, 5)"), second("read(1), add(1, 5)")) == ([1, 1, 1], ([1], [2]))
+    assert second("memory.madvise(mmap.MADV_DONTNEED, 0, 6 * PAGE), read(1, 5)") == (None, [0, 0])
+    wait_until(lambda: first("read(1, 3, 5)") == [0, 0, 0])
+
+
+@pytest.mark.parametrize("sharing", MODES)
+def test_pages_outlive_the_members_that_stop(start: Start, sharing: str) -> None:
+    manager, second = start(sharing, 0, 1)
+    manager("add(1, *range(600))")
+    second("add(2, 700)")
+    (late,) = start(sharing, 2)
+    assert manager("pager.stop(), read(0, 700, 800)") == (None, [1, SIGBUS, 0])
+    # This one exits without `stop`.
+    second.child.process.stdin.close()
+    assert second.child.wait(30) == 0
+    assert late("sum(read(*range(600))), read(700, 800), add(3, 601)") == (600, [2, 0], [3])
+    # The same memory can be shared again.
+    assert late("pager.stop()") is None
+    assert manager(f"start(sharing={sharing!r}), read(0, 700)") == (None, [1, 0])
+
+
+@pytest.mark.parametrize("hidden", ["", "after-5.10"])
+@pytest.mark.parametrize(("sharing", "victim"), [("first-touch", 0), ("coherent", 0), ("coherent", 1)])
+def test_only_the_pages_of_a_killed_member_are_lost(start: Start, sharing: str, victim: int, hidden: str) -> None:
+    members = start(sharing, 0, 1, 2, hidden=hidden)
+    killed, (first, second) = members.pop(victim), members
+    assert (killed("add(7, 10, 20)"), first("add(5, 30), read(20)")) == ([7, 7], ([5], [7]))
+    killed.child.kill()
+    copied = 7 if sharing == "coherent" else SIGBUS
+    assert second("read(10, 20, 30, 40), add(1, 50)") == ([SIGBUS, copied, 5, 0], [1])
+    assert second.said("its owner has died")
+    (again,) = start(sharing, victim, hidden=hidden)
+    assert again("read(50, 10)") == [1, SIGBUS]
+
+
+def test_restarted_node_fills_its_pages_again(start: Start) -> None:
+    reader, writer = start("first-touch", 0, 1)
+    writer("add(7, 10, 20)")
+    writer.child.kill()
+    (writer,) = start("first-touch", 1)
+    assert writer("memory.write(bytes([9]) * (11 * PAGE))") == 11 * 4096
+    assert reader("memory[10 * PAGE], read(20)") == (9, [SIGBUS])
+    assert writer.said("lost with its previous process")
+
+
+@pytest.mark.parametrize(("victim", "hidden"), [(0, ""), (1, "after-5.10")])
+def test_suspended_member_is_waited_for_and_never_dropped(start: Start, victim: int, hidden: str) -> None:
+    members = start("coherent", 0, 1, 2, hidden=hidden)
+    reader, (writer, other) = members.pop(victim), members
+    assert (writer("add(7, 10, 20)"), reader("read(10)")) == ([7, 7], [7])
+    reader.suspend()
+    other.child.say("pager.claim_page(30)")
+    assert writer("add(1, 20), add(1, 10)") == ([8], [SIGBUS])
+    assert other.result().startswith("TimedOut: the shared range waits for node")
+    reader.resume()
+    wait_until(lambda: writer("read(10)") == [7])
+    assert (writer("add(1, 10)"), reader("read(10)")) == ([8], [8])
+
+
+def test_removing_a_node_releases_the_range(start: Start, pool: Pool) -> None:
+    manager, other = start("coherent", 0, 1)
+    assert (other("add(7, 10)"), manager("read(10)")) == ([7], [7])
+    manager.suspend()
+    assert httpx.delete(f"{pool.url}/nodes/0").status_code == 200
+    wait_until(lambda: other("pager.claim_page(20) or pager.get_owner(20) == weft.Local()") is True)
+    assert other("add(1, 10)") == [8]
+    manager.resume()
+    wait_until(lambda: manager("read(10)") == [SIGBUS])
+
+
+def test_content_from_before_the_start_is_claimed(start: Start) -> None:
+    first, second, third = start(None, 0, 1, 2)
+    assert first("sum(add(1, *range(100))), start(sharing='coherent')") == (100, None)
+    assert "start the pager before filling the memory" in second("add(2, 99), start(sharing='coherent')")
+    assert "use coherent sharing with pages of 4 KiB, and this one first-touch" in third("start()")
+    assert third("start(sharing='coherent'), sum(read(*range(200)))") == (None, 100)
+
+
+def test_hottest_pages_are_reported(start: Start, pool: Pool) -> None:
+    first, second = start("coherent", 0, 1)
+    first("add(1, 9)")
+    for member in [first, second] * 5:
+        member("read(9), add(1, 2)")
+    hottest = "[(hot.page, hot.remote_faults, hot.owner_changes, hot.owner) for hot in pager.stats().hot_pages]"
+    assert second(hottest) == [(2, 5, 5, 1), (9, 1, 0, 0)]
+    query = {"range": first("os.environ['WEFT_PAGER_RANGE']")}
+
+    def report() -> list:
+        page = httpx.get(f"{pool.url}/pages/0x2000", params=query).json()
+        return [page.get(field) for field in ("owner_node", "remote_faults", "owner_changes")]
+
+    wait_until(lambda: report() == [1, 9, 9])
+    assert 'page="2"} 9' in httpx.get(f"{pool.url}/metrics", headers={"Accept": "text/plain"}).text
+
+
+@pytest.mark.usefixtures("huge_pages")
+def test_huge_page_is_one_unit(start: Start) -> None:
+    first, second = start("first-touch", 0, 1, **HUGE)
+    assert second("add(7, 512, 1000, 1024, 1536)") == [7] * 4
+    assert first("read(0, 512, 1000), pager.stats().remote_faults, pager.get_owner(600).node_id") == ([0, 7, 7], 1, 1)
+    (alone,) = start("off", 2, **HUGE)
+    assert alone("pager.set_owner(1030, weft.Remote(1)), read(512, 1024)") == (None, [0, 7])
+    second.child.kill()
+    assert first("read(1536, 2047)") == [SIGBUS] * 2
+
+
+def test_lack_of_a_huge_page_ends_the_fault(start: Start) -> None:
+    if "HugePages_Free:        0" not in Path("/proc/meminfo").read_text():
+        pytest.skip("this machine has free huge pages")
+    (member,) = start("first-touch", 0, size_bytes=2 << 20, flags=HUGE["flags"] | MAP_NORESERVE)
+    assert member("add(1, 0)") == [SIGBUS]
+
+
+def test_sparse_terabyte_takes_memory_only_for_touched_pages(start: Start) -> None:
+    members = start(None, 0, 1, size_bytes=1 << 40, flags=mmap.MAP_PRIVATE | MAP_NORESERVE)
+    before = together(members, "weft.start_pager and resident_mib()")
+    assert together(members, "start()", deadline_s=300) == [None, None]
+    pages = "range(0, 1 << 28, 1 << 20)"
+    assert members[1](f"sum(add(1, *{pages}))") == members[0](f"sum(read(*{pages}))") == 256
+    # One bit for each page would be 32 MiB.
+    assert all(now - then < 24 for now, then in zip(together(members, "resident_mib()"), before, strict=True))
+
+
+def test_what_cannot_be_shared_is_refused(pool: Pool) -> None:
+    def start(memory: mmap.mmap, nodes: int = 2, **options: str) -> weft.PagerHandle:
+        return weft.start_pager(memory, len(memory), 0, nodes, pool.url, secret=pool.secret, **options)
+
+    shared, huge = mmap.mmap(-1, 8192), mmap.mmap(-1, 2 << 20, flags=HUGE["flags"] | MAP_NORESERVE)
+    for memory, options, message in (
+        (shared, {"sharing": "coherent"}, "MAP_PRIVATE"),
+        (huge, {"sharing": "coherent"}, "does not support huge pages"),
+        (shared, {"sharing": "on"}, "must be first-touch, coherent or off"),
+        (shared, {"name": "a/b"}, "must be 1 to 64 letters"),
+    ):
+        with pytest.raises(BadArgument, match=message):
+            start(memory, **options)
+    with pytest.raises(NotSupported, match="at most 64 nodes"):
+        start(shared, 65, sharing="first-touch")
+    with pytest.warns(UserWarning, match="at most 64 nodes"), start(shared, 65) as pager:
+        assert pager.claim_page(0)

@@ -1,0 +1,71 @@
+"""A pager of a shared range: `range_member.py LIBRARY NODE NODES SIZE_BYTES MMAP_FLAGS`.
+
+It evaluates each line of its input, and prints `= ` and the result. LIBRARY is built from shared_words.c.
+"""
+
+import ctypes
+import mmap
+import os
+import sys
+import threading
+
+import weft
+
+PAGE = 4096
+library = ctypes.CDLL(sys.argv[1])
+node, nodes, size_bytes, flags = map(int, sys.argv[2:])
+memory = mmap.mmap(-1, size_bytes, flags=flags)
+base = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+library.survive_sigbus()
+pager = None
+
+
+def start(**options):
+    global pager
+    pager = weft.start_pager(base, size_bytes, node, nodes, **options)
+
+
+def call(name, page, *numbers):
+    function = getattr(library, name)
+    function.restype = ctypes.c_int64
+    return function(ctypes.c_void_p(base + page * PAGE), *map(ctypes.c_int64, numbers))
+
+
+def read(*pages):
+    """The first word of each page, or -1 for SIGBUS."""
+    return [call("load", page) for page in pages]
+
+
+def add(amount, *pages):
+    return [call("add", page, amount) for page in pages]
+
+
+def increment(page, turns, threads):
+    counts = []
+    workers = [threading.Thread(target=lambda: counts.append(call("increment", page, turns))) for _ in range(threads)]
+    for step in (threading.Thread.start, threading.Thread.join):
+        for worker in workers:
+            step(worker)
+    return sum(counts)
+
+
+def read_directly(path, page, rounds):
+    """Read block after block of a file into a page with O_DIRECT, and count the blocks that did not arrive."""
+    file, view, missed = os.open(path, os.O_RDONLY | os.O_DIRECT), memoryview(memory)[page * PAGE :][:PAGE], 0
+    for block in range(rounds):
+        os.preadv(file, [view], block * PAGE)
+        missed += view != (block + 1).to_bytes(8, "little") * (PAGE // 8)
+    return missed
+
+
+def resident_mib():
+    with open("/proc/self/statm") as sizes:  # noqa: PTH123
+        return int(sizes.read().split()[1]) * PAGE / 2**20
+
+
+for line in sys.stdin:
+    try:
+        result = repr(eval(line))
+    except weft.errors.WeftError as error:
+        result = f"{type(error).__name__}: {error}"
+    print("=", result, flush=True)
