@@ -30,9 +30,9 @@ def wait_for_all(memory: mmap.mmap, node: int, nodes: int) -> None:
     counters = np.ndarray(nodes, "i8", memory, strides=PAGE)
     counters[node] += 1
     deadline = time.monotonic() + 120
-    while counters.min() < counters[node]:
+    while min(counters) < counters[node]:
         if time.monotonic() > deadline:
-            raise TimeoutError(f"node {counters.argmin()} has not arrived")
+            raise TimeoutError(f"a node has not arrived; their steps are {counters}")
         time.sleep(0.00005)
 
 
@@ -54,6 +54,7 @@ def solve(memory: mmap.mmap, node: int, nodes: int, shape: tuple[int, int], step
 
 
 def run(node: int, nodes: int) -> None:
+    """One node. The first prints a hash of the result, which does not depend on the number of nodes."""
     memory = mmap.mmap(-1, size_of(nodes, SHAPE), flags=mmap.MAP_PRIVATE)
     with weft.start_pager(memory, len(memory), node, nodes, sharing="coherent", name="stencil") as pager:
         grid = solve(memory, node, nodes, SHAPE, STEPS)

@@ -11,11 +11,11 @@ from typing import Final, Literal, Self, get_args
 
 from msgspec import Struct
 
-from weft._native import SharedRange
 from weft.api.heartbeat import HotPage
 from weft.api.ranges import JoinRangeBody, RangeInfo
 from weft.client.cluster import Cluster
 from weft.config.reading import text_of
+from weft.dataplane.pager import SharedRange
 from weft.model.errors import BadArgument, NotSupported, RouteNotFound, WeftError
 
 Sharing = Literal["first-touch", "coherent", "off"]

@@ -450,32 +450,13 @@ def start_pager(
     if not 0 <= node_id < total_nodes:
         raise BadArgument(f"there is no node {node_id}: {total_nodes} nodes are numbered from 0")
     choice = SharingChoice.read(sharing, name, total_nodes)
-    memory = _Memory(base, size_bytes)
     with contextlib.ExitStack() as undo:
+        memory = _Memory(base, size_bytes)
         undo.callback(memory.release)
         cluster = undo.enter_context(connect(coordinator_url, secret=secret))
-        cluster_id = cluster.ask(cluster.coordinator.cluster_id())
         listen_host, host = (host, host) if host else _default_addresses(cluster.url)
         incarnation = secrets.randbits(63) + 1
-        lender = Lender.listen(
-            host=listen_host,
-            port_first=port_first,
-            port_last=port_last,
-            cluster_id=cluster_id,
-            secret=cluster.secret,
-            name=str(node_id),
-            incarnation=incarnation,
-        )
-        pager = Pager.claim(
-            base=memory.base,
-            size_bytes=memory.size_bytes,
-            node_id=node_id,
-            lender=lender,
-            cluster_id=cluster_id,
-            secret=cluster.secret,
-            incarnation=incarnation,
-            sharing=choice.mode,
-        )
+        pager, lender = _serve(memory, cluster, node_id, incarnation, choice.mode, (listen_host, port_first, port_last))
         undo.callback(pager.stop)
         handle = PagerHandle(
             pager, lender, cluster, memory, host=host, total_nodes=total_nodes, incarnation=incarnation, choice=choice
@@ -483,6 +464,33 @@ def start_pager(
         handle.start()
         undo.pop_all()
     return handle
+
+
+def _serve(
+    memory: _Memory, cluster: Cluster, node_id: int, incarnation: int, sharing: Sharing, ports: tuple[str, int, int]
+) -> tuple[Pager, Lender]:
+    """Handle the faults of `memory`, and serve its pages at a host's first free port of a range."""
+    cluster_id, (host, port_first, port_last) = cluster.ask(cluster.coordinator.cluster_id()), ports
+    lender = Lender.listen(
+        host=host,
+        port_first=port_first,
+        port_last=port_last,
+        cluster_id=cluster_id,
+        secret=cluster.secret,
+        name=str(node_id),
+        incarnation=incarnation,
+    )
+    pager = Pager.claim(
+        base=memory.base,
+        size_bytes=memory.size_bytes,
+        node_id=node_id,
+        lender=lender,
+        cluster_id=cluster_id,
+        secret=cluster.secret,
+        incarnation=incarnation,
+        sharing=sharing,
+    )
+    return pager, lender
 
 
 def _default_addresses(url: str) -> tuple[str, str]:

@@ -12,7 +12,8 @@ from typing import Self
 
 from msgspec import Struct, structs
 
-from weft._native import SharedRange, Window
+from weft._native import SharedRange as SharedRange
+from weft._native import Window
 from weft.dataplane.lender import Lender
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.stats import FaultStats, PageHeat

@@ -229,7 +229,7 @@ impl Span {
     /// Undoes `mlock` for the range.
     pub fn unlock(self) -> io::Result<()> {
         // SAFETY: unlocking changes no content.
-        Ok(unsafe { munlock(self.base.cast(), self.len)? })
+        unsafe { munlock(self.base.cast(), self.len) }.map_err(io::Error::from)
     }
 
     /// Makes forked children begin without the pages of this range.

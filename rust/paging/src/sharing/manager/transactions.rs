@@ -179,8 +179,11 @@ impl Manager {
                 Step::Answer(answer) => break answer,
             }
         };
-        // Otherwise the content would end with the transaction.
-        if let (0, Some(content)) = (self.pages.get(pages.start).holders, transaction.content()) {
+        // Otherwise the content would end with the transaction. A first-touch owner may have written more before it died.
+        let is_snapshot = self.terms.mode == Mode::FirstTouch
+            && transaction.writer.is_some()
+            && transaction.request.want != Want::HandOver;
+        if let (0, Some(content), false) = (self.pages.get(pages.start).holders, transaction.content(), is_snapshot) {
             self.bequeath(pages, content);
         }
         if let Some(seat) = transaction.request.seat {
