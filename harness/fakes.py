@@ -2,7 +2,10 @@
 
 from collections.abc import Callable
 
+from weft.model.keyring import Keyring
+
 SECRET = b"a secret for tests"
+KEYRING = Keyring((SECRET,))
 
 
 class FakeClock:

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from harness.core import append_all, register_node
-from harness.fakes import SECRET, CountingRandom, FakeClock
+from harness.fakes import KEYRING, SECRET, CountingRandom, FakeClock
 from tests.api_client import running_coordinator
 from tests.availability.lab import list_as_earlier_version
 from tests.availability.test_log_assembly import CORE, HALF, KEY, LOG, blobs_of, forked, make_core
@@ -62,7 +62,7 @@ async def test_only_empty_journal_is_filled(place: JournalPlace, tmp_path: Path)
     assert await kept(place, tmp_path) == LOG
     with pytest.raises(JournalFailed, match="holds a log"):
         await restore(place, tmp_path, blobs_of(LOG))
-    again = await restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None)
+    again = await restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), KEYRING, lambda _: None)
     assert (again.position, again.state_digest) == (restored.position, restored.state_digest)
 
 
@@ -132,7 +132,7 @@ async def test_partly_filled_journal_is_refused(
     assert await kept(place, tmp_path) == LOG[:7]
     for use in (
         start,
-        lambda: restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None),
+        lambda: restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), KEYRING, lambda _: None),
     ):
         with pytest.raises(JournalFailed, match=f"filled up to position 7 of {len(LOG)}"):
             await use()
@@ -188,7 +188,7 @@ async def test_partly_filled_journal_can_be_completed_by_force(
     await fill_in_part(place, tmp_path, monkeypatch, 7, blobs_of(LOG))
     restored = await restore(place, tmp_path, blobs_of(LOG[:7]), forced=True)
     assert restored.position == 7
-    again = await restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None)
+    again = await restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), KEYRING, lambda _: None)
     assert again.position == 7, "the journal is still incomplete"
 
 

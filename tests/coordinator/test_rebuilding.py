@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from harness.fakes import SECRET, CountingRandom, FakeClock
+from harness.fakes import KEYRING, SECRET, CountingRandom, FakeClock
 from tests.api_client import ApiClient, node_body, running_coordinator
 from weft.availability.layers import MemoryLayer
 from weft.coordinator.app import Limits
@@ -148,7 +148,7 @@ async def test_repeated_request_gets_first_answer_after_rebuild(tmp_path: Path) 
     async with on_disk(tmp_path) as client:
         await populate(client)
     place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
-    await restore_from_journal(place, tmp_path, snapshots, lambda _: None)
+    await restore_from_journal(place, tmp_path, snapshots, KEYRING, lambda _: None)
     async with on_disk(tmp_path) as client:
         assert "snapshot loaded" in client.log.getvalue()
         repeat = await client.ok("POST", "/nodes", node_body(3), weft_request_id="r3")

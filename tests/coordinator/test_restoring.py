@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from harness.core import append_all, core_with_nodes, register_node
-from harness.fakes import SECRET, CountingRandom, FakeClock
+from harness.fakes import KEYRING, SECRET, CountingRandom, FakeClock
 from tests.availability.lab import list_as_earlier_version
 from tests.coordinator.test_recovering import Server, settings_of, start
 from weft.availability.cursors import Cursors
@@ -133,7 +133,7 @@ async def prepare_trimmed_disk(directory: Path) -> None:
 async def replay(directory: Path) -> Restored:
     """Rebuild from the journal and the snapshots on this disk."""
     place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(directory / "snapshots", KEY)
-    return await restore_from_journal(place, directory, snapshots, lambda _: None)
+    return await restore_from_journal(place, directory, snapshots, KEYRING, lambda _: None)
 
 
 def begin_another(directory: Path) -> Awaitable[object]:

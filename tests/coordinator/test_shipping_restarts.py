@@ -150,7 +150,9 @@ async def test_deposed_writer_ships_only_after_new_term(lab: Lab, count: int) ->
     layer, shipped = lab.availability.layers[P], lab.positions(P)
     before = layer.counts.post_count
     log = Log(lab.log, lab.clock.now_ms)
-    other = Writer(lab.journal, lab.clock, Chance("other"), frozenset, log, Metrics())
+    other = Writer(
+        lab.journal, lab.clock, Chance("other"), frozenset, log, Metrics(), seal=lab.coordinator._journal.seal
+    )
     await other.open("other")
     running = asyncio.ensure_future(other.run())
     for number in range(count):

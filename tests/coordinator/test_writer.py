@@ -11,7 +11,7 @@ from tests.api_client import ApiClient, node_body, running_coordinator
 from weft.coordinator.app import Limits
 from weft.coordinator.writer.writer import internal_cause
 from weft.journal import Journal, MemoryJournal, SqliteJournal
-from weft.model.batch import Batch, Entry, SealedBatch, seal
+from weft.model.batch import Batch, Entry, SealedBatch
 from weft.model.commands import OpenTerm
 from weft.model.errors import JournalDamaged, JournalFailed
 from weft.model.events import NodeRemoved, TermOpened
@@ -209,7 +209,7 @@ def foreign_batch(client: ApiClient, event: Any, term: int = 1) -> SealedBatch:
     """A batch by another publisher at the next position."""
     state = client.coordinator.writer.state
     assert state.ledger is not None
-    return seal(
+    return client.coordinator._journal.seal(
         Batch(
             cluster_id=state.ledger.cluster_id,
             term=Term(term),

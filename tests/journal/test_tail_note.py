@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from harness.core import CoreHarness, append_all, register_node
-from harness.fakes import SECRET
+from harness.fakes import KEYRING, SECRET
 from weft.availability.notes import Notes
 from weft.coordinator.recovery.rebuild import Restored
 from weft.coordinator.recovery.salvage import salvage_journal
@@ -122,7 +122,7 @@ async def test_copy_made_while_journal_is_written_opens(tmp_path: Path) -> None:
 
 
 async def salvage(disk: Path, *, forced: bool = False) -> Restored:
-    return await salvage_journal(disk, SnapshotFolder(disk / "snapshots", KEY), KEY, lambda _: None, forced=forced)
+    return await salvage_journal(disk, SnapshotFolder(disk / "snapshots", KEY), KEYRING, lambda _: None, forced=forced)
 
 
 def test_salvage_reads_past_flipped_bit(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from harness.core import CoreHarness, register_node
-from weft.model.batch import FORMAT, Batch, Entry, seal, unseal
+from weft.model.batch import AUTHENTICATED_FORMAT, Batch, Entry, seal, unseal
 from weft.model.digest_encoding import NO_DIGEST, canonical_bytes
 from weft.model.errors import JournalDamaged, LaterVersion
 from weft.model.events import ClusterFounded
@@ -55,8 +55,8 @@ def test_invalid_utf_8_is_damaged() -> None:
 
 
 def test_batch_of_later_format_is_refused() -> None:
-    later = canonical_bytes(msgspec.structs.replace(BATCH, format=FORMAT + 1))
-    with pytest.raises(LaterVersion, match=f"format {FORMAT + 1}"):
+    later = canonical_bytes(msgspec.structs.replace(BATCH, format=AUTHENTICATED_FORMAT + 1))
+    with pytest.raises(LaterVersion, match=f"format {AUTHENTICATED_FORMAT + 1}"):
         unseal(later, Position(1))
 
 

@@ -232,6 +232,20 @@ def choose(branch: str, **place: str | None) -> None:
     _run_offline(["--choose-branch", branch], place)
 
 
+@ledger.command()
+@_place_options
+@click.option(
+    "--force", is_flag=True, help="Also accept batches that this secret has not signed, as after it was replaced."
+)
+def authenticate(*, force: bool, **place: str | None) -> None:
+    """Accept the journal as it is, and sign it from now on. Coordinators before version 0.5 cannot read it then.
+
+    Run it once for a NATS or PostgreSQL journal from an earlier version, when all coordinators are upgraded. They may
+    keep running. Other journals are authenticated automatically.
+    """
+    _run_offline(["--authenticate", "--force"] if force else ["--authenticate"], place)
+
+
 def _run_offline(work: list[str], place: Mapping[str, str | None]) -> None:
     """Replace this process by the coordinator's program, which does the work and ends."""
     given = {f"--{name.replace('_', '-')}": value for name, value in place.items() if value is not None}

@@ -353,6 +353,8 @@ def _offline_work(flags: argparse.Namespace, ledger: OfflineLedger) -> Coroutine
         return ledger.list_branches()
     if flags.choose_branch is not None:
         return ledger.choose_branch(flags.choose_branch, flags.cluster)
+    if flags.authenticate:
+        return ledger.authenticate(forced=flags.force)
     return ledger.begin() if flags.begin_log else None
 
 
@@ -380,6 +382,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--list-branches", action="store_true", help="list the branches of a forked log, and exit")
     parser.add_argument("--choose-branch", metavar="ID", help="make a branch the log, archive the others, and exit")
+    parser.add_argument("--authenticate", action="store_true", help="sign the log from now on, and exit")
     parser.add_argument("--begin-log", action="store_true", help="replace any log with a new, empty one, and exit")
     parser.add_argument("--memory", action="store_true", help="keep the journal in memory; it is lost on exit")
     return parser

@@ -67,6 +67,7 @@ from weft.core.engine_choice import Strategy
 from weft.core.silent_nodes import NodeTimeouts
 from weft.journal import Journal, SharedJournal
 from weft.journal.acknowledged import AcknowledgedTail
+from weft.journal.authentication import AuthenticatedJournal
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import AvailabilityPolicy, Role
 from weft.model.errors import Failed
@@ -129,7 +130,7 @@ class Coordinator:
         `stopwatch` returns seconds with a finer resolution than the clock. Without it, durations below 1 ms count as 0.
         """
         self.keys = secret if isinstance(secret, ClusterKeys) else ClusterKeys(Keyring((secret,)))
-        self._journal = journal
+        self._journal = AuthenticatedJournal(journal, lambda: self.keys.keyring, is_shared=shared is not None)
         self._clock = clock
         self._random = random
         self._log = log
@@ -153,7 +154,7 @@ class Coordinator:
         self._register_nodes(cluster_name)
         self._keep_copies()
         self._place_jobs(strategy, home, stopwatch)
-        self._take_snapshots(snapshots, trims=shared is None)
+        self._take_snapshots(snapshots, journal, trims=shared is None)
         self.app: ASGIApp = build_app(self._service(home, host_names))
         self._election = self._share_journal(shared, address)
         self._became_leader = asyncio.Event()
@@ -185,6 +186,7 @@ class Coordinator:
             append_ms_max=self._limits.append_ms_max,
             key=machine_key,
             check_term=self.keys.check,
+            seal=self._journal.seal,
         )
         self._acknowledged = acknowledged
         if acknowledged is not None:
@@ -287,12 +289,12 @@ class Coordinator:
             now_s=stopwatch or (lambda: self._clock.monotonic_ms() / 1_000),
         )
 
-    def _take_snapshots(self, folder: SnapshotFolder | None, *, trims: bool) -> None:
-        """What makes snapshots of the state, and restores it from them."""
+    def _take_snapshots(self, folder: SnapshotFolder | None, unverified: Journal, *, trims: bool) -> None:
+        """What makes snapshots of the state, and restores it from them. They only compare the journal's digests."""
         availability = self.availability
         self.snapshots = Snapshots(
             self.writer,
-            self._journal,
+            unverified,
             folder,
             self._log,
             self.metrics,
@@ -354,6 +356,7 @@ class Coordinator:
     async def start(self) -> None:
         """Replay the log, then begin a term as the writer, or follow the current writer. Raises `JournalFailed`."""
         await self.snapshots.begin()
+        self._journal.start_from(self.writer.state)
         if self.availability is not None:
             await self.availability.check()
         if self._election is not None:
@@ -363,6 +366,11 @@ class Coordinator:
         state = self.writer.state
         self.keys.check(state)
         self.keys.follow(state)
+        if not self._journal.is_authenticated:
+            self._log.warning(
+                "the journal is not authenticated, so anyone who can write to it controls the cluster; when all "
+                "coordinators are upgraded, run: weft ledger authenticate"
+            )
         self._beats.initialize()
         self.stall_detector.note()
         self.object_repair.initialize()

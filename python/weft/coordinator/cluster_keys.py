@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from weft.core.access import access_of
 from weft.core.state import View
-from weft.model.errors import Misconfigured
+from weft.journal.authentication import missed_rotation
 from weft.model.grant import Grant, grant_key, mint
 from weft.model.keyring import Keyring, serial_of
 from weft.receipts.publisher_key import PublisherKey
@@ -41,11 +41,7 @@ class ClusterKeys:
     def check(self, view: View) -> None:
         """Raise `Misconfigured` if this coordinator has missed a rotation. It would let the old secret back in."""
         if serial_of(self.keyring.newest) < access_of(view).serial_min:
-            raise Misconfigured(
-                "the log shows that the cluster's secret was rotated, and this coordinator has an earlier one; run "
-                "`weft secret set` with what `weft secret show` prints on another machine, and start it again",
-                variable="WEFT_SECRET",
-            )
+            raise missed_rotation()
 
     def mint(self, grant: Grant) -> bytes:
         """Sign a grant."""

@@ -6,6 +6,8 @@ the next one. If not, none of its events are applied.
 
 from typing import Final
 
+from msgspec import UNSET
+
 from weft.core.dispatch import apply
 from weft.core.state import Draft, State, TermBegin
 from weft.model.batch import Batch, SealedBatch
@@ -35,6 +37,8 @@ def close_batch(draft: Draft, sealed: SealedBatch) -> None:
     if draft.begins_term and draft.ledger is not None:
         begin = TermBegin(term=draft.ledger.term, position=batch.position, parent=batch.parent, digest=sealed.digest)
         draft.terms = (*draft.terms, begin)[-TERMS_REMEMBERED_MAX:]
+    if batch.key_serial is not UNSET:
+        draft.key_serial = batch.key_serial
     draft.position, draft.log_digest = batch.position, sealed.digest
 
 

@@ -80,6 +80,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     machines: tuple[tuple[NodeId, MachineRecord], ...] = ()
     ranges: tuple[tuple[RangeId, Range], ...] = ()
     range_serial: int = 0
+    key_serial: int | None = None
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Snapshot)
@@ -89,7 +90,7 @@ def capture(state: State) -> State:
     """A copy of the state that later merges do not change."""
     held = State()
     held.ledger, held.cluster, held.scheduler, held.marks = state.ledger, state.cluster, state.scheduler, state.marks
-    held.terms, held.generations = state.terms, state.generations
+    held.terms, held.generations, held.key_serial = state.terms, state.generations, state.key_serial
     _copy(state.nodes, held.nodes)
     _copy(state.endpoints, held.endpoints)
     _copy(state.regions, held.regions)
@@ -132,6 +133,7 @@ def describe(held: State, answered: Iterable[Answered] = ()) -> Snapshot:
         answered=tuple(answered),
         terms=held.terms,
         generations=held.generations,
+        key_serial=held.key_serial,
         committees=tuple(sorted(held.committees.items())),
         claims=tuple(sorted(held.claims.items())),
         runs=tuple(sorted(held.runs.items())),
@@ -147,7 +149,7 @@ def restore(snapshot: Snapshot) -> State:
     """The state in a snapshot. Raises `SnapshotDamaged` if its digest does not match."""
     state = State()
     state.ledger, state.cluster, state.scheduler = snapshot.ledger, snapshot.cluster, snapshot.scheduler
-    state.terms, state.generations = snapshot.terms, snapshot.generations
+    state.terms, state.generations, state.key_serial = snapshot.terms, snapshot.generations, snapshot.key_serial
     state.marks = Marks(snapshot.position, snapshot.log_digest, snapshot.sequence, snapshot.endpoints_generation)
     state.nodes.rows.update(snapshot.nodes)
     state.endpoints.rows.update(snapshot.endpoints)

@@ -9,7 +9,8 @@ Some tables are derived from others, because computing them for each read would 
 name, `holdings` lists the regions that each running node holds, `free_memory` orders the nodes that lend, and
 `claim_numbers` finds a workload's receipt. They are not part of the state's digest, and neither are `receipt_marks`,
 which follow from the receipts. Neither is `terms`, which says where the last terms began: a state restored from an
-older version's snapshot knows fewer of them, and is still equal. `generations` follows from the terms.
+older version's snapshot knows fewer of them, and is still equal. `generations` follows from the terms. `key_serial`
+numbers the secret that signed the last signed batch, and is not in the digest either.
 """
 
 from collections.abc import Iterator
@@ -220,6 +221,7 @@ class State:
         "free_memory",
         "generations",
         "holdings",
+        "key_serial",
         "ledger",
         "machines",
         "marks",
@@ -264,6 +266,7 @@ class State:
         self.receipt_marks = ReceiptMarks()
         self.terms: tuple[TermBegin, ...] = ()
         self.generations = TermGenerations()
+        self.key_serial: int | None = None
         self.marks = Marks()
 
     @property
@@ -300,6 +303,7 @@ class State:
             self.receipt_marks = draft.receipt_marks
         self.terms = draft.terms
         self.generations = draft.generations
+        self.key_serial = draft.key_serial
         self.marks = draft.marks
 
 
@@ -321,6 +325,7 @@ class Draft:
         "free_memory",
         "generations",
         "holdings",
+        "key_serial",
         "ledger",
         "log_digest",
         "machines",
@@ -372,6 +377,7 @@ class Draft:
         self.receipt_marks = state.receipt_marks
         self.terms = state.terms
         self.generations = state.generations
+        self.key_serial = state.key_serial
         self.begins_term = False
 
     @property

@@ -18,6 +18,8 @@ from weft.model.events import Event, TermOpened
 from weft.model.ids import ClusterId, Position, Term
 
 FORMAT: Final = 1
+AUTHENTICATED_FORMAT: Final = 2
+"""Earlier versions refuse it, so they cannot append an unsigned batch to an authenticated log."""
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=True):
@@ -30,7 +32,11 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=T
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A batch of events, with the fields that are common to all of them."""
+    """A batch of events, with the fields that are common to all of them.
+
+    In the authenticated format, `verifier` is a MAC of all bytes before it, under the secret with the serial number
+    `key_serial` (`weft.journal.authentication`). Its name sorts last, which puts it at the end of the bytes.
+    """
 
     format: int = FORMAT
     cluster_id: ClusterId
@@ -40,6 +46,8 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     parent: Digest
     at_ms: int
     entries: tuple[Entry, ...]
+    key_serial: int | msgspec.UnsetType = msgspec.UNSET
+    verifier: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 class SealedBatch(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -86,9 +94,9 @@ def unseal(body: bytes, position: Position, digest: Digest | None = None) -> Sea
         if (later := _later_version(body, position)) is not None:
             raise later from error
         raise JournalDamaged(f"the batch at position {position} cannot be read", position=position) from error
-    if batch.format > FORMAT:
+    if batch.format > AUTHENTICATED_FORMAT:
         raise _written_later(position, f"format {batch.format}")
-    if batch.format != FORMAT:
+    if batch.format < FORMAT:
         raise JournalDamaged(
             f"the batch at position {position} has format {batch.format}; this version reads format {FORMAT}",
             position=position,
@@ -116,7 +124,7 @@ def _later_version(body: bytes, position: Position) -> LaterVersion | None:
         except msgspec.ValidationError:
             name = event.get("type") if isinstance(event, dict) else None
             return _written_later(position, f"the event {name}")
-    return _written_later(position, f"format {outline.format}") if outline.format > FORMAT else None
+    return _written_later(position, f"format {outline.format}") if outline.format > AUTHENTICATED_FORMAT else None
 
 
 def _written_later(position: Position, what: str) -> LaterVersion:

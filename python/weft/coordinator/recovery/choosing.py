@@ -21,12 +21,13 @@ import msgspec
 from weft.availability.catalogue import Looked
 from weft.availability.layer import Layer
 from weft.availability.layers import JournalLayer
-from weft.availability.log_assembly import OnProgress, Target, rebuild_from_journal
+from weft.availability.log_assembly import OnProgress, Target
 from weft.availability.log_comparison import Branch, LogComparison, name_branch, spell_branch
 from weft.config import CoordinatorSettings
-from weft.coordinator.recovery.rebuild import Restored, restore_from_layers, undamaged_snapshots
+from weft.coordinator.recovery.rebuild import Restored, replay_journal, restore_from_layers
 from weft.coordinator.recovery.salvage import copy_journal
 from weft.journal import Journal, MemoryJournal, SqliteJournal, open_journal
+from weft.journal.authentication import AuthenticatedJournal
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.journal.sqlite import UNFINISHED
 from weft.model.digest_encoding import Digest
@@ -38,7 +39,7 @@ from weft.runtime.closing import closing
 ASIDE: Final = "branches"
 """The folder in the data directory for branches that were not chosen, each a journal in a folder named by its id."""
 
-BeginTerm = Callable[[Journal, Target, tuple[Digest, ...]], Awaitable[None]]
+BeginTerm = Callable[[AuthenticatedJournal, Target, tuple[Digest, ...]], Awaitable[None]]
 """Begins a term after the last batch, which names abandoned branches."""
 
 
@@ -185,13 +186,10 @@ class LogBranches:
             shutil.rmtree(copy, ignore_errors=True)
 
     async def _record(self, abandoned: tuple[Digest, ...], begin_term: BeginTerm, report: OnProgress) -> None:
-        async with closing(await open_journal(self._settings.journal, self._settings.data_dir)) as journal:
-            target = Target()
-            base = next(undamaged_snapshots(self._snapshots), None) if await journal.oldest() != 1 else None
-            if base is not None and await journal.oldest() == 0:
-                await target.begin(base)
-            await rebuild_from_journal(journal, target, report, base=base)
-            await begin_term(journal, target, abandoned)
+        settings = self._settings
+        async with closing(await open_journal(settings.journal, settings.data_dir)) as opened:
+            journal = AuthenticatedJournal(opened, lambda: settings.keyring, is_shared=settings.journal.is_shared)
+            await begin_term(journal, await replay_journal(journal, self._snapshots, report), abandoned)
 
 
 async def _describe_own(journal: Journal, branches: Sequence[Branch]) -> OwnBranch | None:

@@ -16,6 +16,7 @@ from weft.availability.layers_from_settings import choose_layers, open_layers
 from weft.availability.log_assembly import OnProgress, Target
 from weft.availability.log_comparison import spell_differing
 from weft.config import CoordinatorSettings, read_layer_settings
+from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.state import JOURNAL
 from weft.coordinator.recovery.catch_up import find_cluster
 from weft.coordinator.recovery.choosing import ASIDE, LogBranches
@@ -23,6 +24,7 @@ from weft.coordinator.recovery.rebuild import (
     Restored,
     begin_log,
     leave_old_log,
+    replay_journal,
     restore_from_journal,
     restore_from_layers,
     throttled_progress,
@@ -30,12 +32,15 @@ from weft.coordinator.recovery.rebuild import (
 )
 from weft.coordinator.recovery.replaced_journal import describe_old
 from weft.coordinator.recovery.salvage import salvage_journal
+from weft.coordinator.writer.leader_election import Pulse
 from weft.coordinator.writer.writer import Writer
-from weft.journal import Journal, open_shared_journal
+from weft.journal import Journal, open_journal, open_shared_journal
 from weft.journal.acknowledged import AcknowledgedTail
+from weft.journal.authentication import AuthenticatedJournal
+from weft.journal.incomplete_mark import check_filled, read_filling
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import Role
-from weft.model.digest_encoding import Digest
+from weft.model.digest_encoding import Digest, canonical_bytes
 from weft.model.errors import InvalidField, JournalFailed, JournalLocked, Misconfigured
 from weft.model.ids import ClusterId, Position
 from weft.receipts.publisher_key import PublisherKey
@@ -147,11 +152,34 @@ class OfflineLedger:
                     raise JournalFailed("neither this disk nor a layer has a log signed with this secret")
                 yield LogBranches(self._settings, snapshots, layers, self._key, cluster_id), shown
 
-    async def _begin_term(self, journal: Journal, target: Target, abandoned: tuple[Digest, ...]) -> None:
-        writer = Writer(journal, self._clock, self._random, frozenset, self._log, Metrics())
+    async def _begin_term(self, journal: AuthenticatedJournal, target: Target, abandoned: tuple[Digest, ...]) -> None:
+        writer = self._writer(journal)
         writer.adopt(target.state, target.answered)
         if not await writer.begin_term(f"{socket.gethostname()}:{os.getpid()}", abandoned=abandoned):
-            raise JournalFailed("another coordinator is writing this log; stop it, and choose again")
+            raise JournalFailed("another coordinator is writing this log; stop it, and run this command again")
+
+    async def authenticate(self, *, forced: bool) -> None:
+        """Sign the log with this secret from now on. With `forced`, also a log that does not verify under it."""
+        place, snapshots = self._settings.journal, self._snapshots()
+        shared = await open_shared_journal(place) if place.is_shared else None
+        async with closing(shared or await open_journal(place, self._settings.data_dir)) as opened:
+            if shared is not None:
+                await check_filled(shared, await read_filling(shared), place.shown)
+                await AcknowledgedTail(self._settings.data_dir, place).check(shared)
+            journal = self._authenticated(opened)
+            with self._show_progress() as (report, _):
+                target = await replay_journal(opened if forced else journal, snapshots, report)
+            if target.state.ledger is None:
+                raise JournalFailed(f"{place.shown} holds no log; a new one is authenticated from its start")
+            if not journal.is_authenticated:
+                ClusterKeys(self._settings.keyring).check(target.state)
+                journal.begin_signing()
+                await self._begin_term(journal, target, ())
+                if shared is not None:
+                    # Running coordinators then elect a writer at once.
+                    ended = Pulse(term=target.state.ledger.term, writer="", count=0, ended=True)
+                    await shared.pulse(canonical_bytes(ended))
+        _say(f"the log is authenticated up to position {target.state.marks.position}, and will stay so")
 
     async def begin(self) -> None:
         """Begin a new, empty log. The old journal of this disk is kept under another name."""
@@ -191,17 +219,17 @@ class OfflineLedger:
         A file cannot be replayed if it is damaged, and also after an earlier rebuild was killed: a journal is not
         opened beside an unfinished one.
         """
-        place, directory = self._settings.journal, self._settings.data_dir
+        place, directory, keyring = self._settings.journal, self._settings.data_dir, self._settings.keyring
         if place.is_shared or not forced:
             try:
-                restored = await restore_from_journal(place, directory, snapshots, report)
+                restored = await restore_from_journal(place, directory, snapshots, keyring, report)
                 if place.is_shared and forced:
                     AcknowledgedTail(directory, place).forget()
                 return restored
             except JournalFailed as error:
                 if place.is_shared or isinstance(error, JournalLocked):
                     raise
-        return await salvage_journal(directory, snapshots, self._key, report, forced=forced)
+        return await salvage_journal(directory, snapshots, keyring, report, forced=forced)
 
     async def _rebuild_from_layers(self, source: str, wanted: str | None, shown: _Shown, *, forced: bool) -> Restored:
         report, looked = shown
@@ -243,8 +271,13 @@ class OfflineLedger:
 
     async def _found(self, journal: Journal) -> None:
         """Write the first batch of a new log."""
-        writer = Writer(journal, self._clock, self._random, frozenset, self._log, Metrics())
-        await writer.open(f"{socket.gethostname()}:{os.getpid()}")
+        await self._writer(self._authenticated(journal)).open(f"{socket.gethostname()}:{os.getpid()}")
+
+    def _authenticated(self, journal: Journal) -> AuthenticatedJournal:
+        return AuthenticatedJournal(journal, lambda: self._settings.keyring, is_shared=self._settings.journal.is_shared)
+
+    def _writer(self, journal: AuthenticatedJournal) -> Writer:
+        return Writer(journal, self._clock, self._random, frozenset, self._log, Metrics(), seal=journal.seal)
 
     def _snapshots(self) -> SnapshotFolder:
         if self._folder is None:

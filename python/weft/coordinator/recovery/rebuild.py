@@ -42,6 +42,7 @@ from weft.coordinator.recovery.replaced_journal import (
 from weft.core.snapshot import Snapshot, describe
 from weft.core.state import state_digest
 from weft.journal import Journal, SqliteJournal, open_journal, open_shared_journal
+from weft.journal.authentication import AuthenticatedJournal
 from weft.journal.incomplete_mark import announce_filling, check_filled, read_filling
 from weft.journal.lock import ProcessLock
 from weft.journal.snapshot_store import SnapshotFolder
@@ -50,6 +51,7 @@ from weft.journal.tail_note import Tail
 from weft.model.errors import JournalDamaged, JournalFailed, SnapshotDamaged
 from weft.model.ids import ClusterId, Position
 from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.keyring import Keyring
 from weft.receipts import SigningKey
 from weft.runtime.closing import closing
 from weft.runtime.files import sync_directory
@@ -194,7 +196,7 @@ async def leave_old_log(directory: Path, snapshots: SnapshotFolder) -> tuple[str
 
 
 async def restore_from_journal(
-    place: JournalPlace, directory: Path, snapshots: SnapshotFolder, report: OnProgress
+    place: JournalPlace, directory: Path, snapshots: SnapshotFolder, keyring: Keyring, report: OnProgress
 ) -> Restored:
     """Replay a journal from its beginning without using snapshots, and write a new snapshot.
 
@@ -206,14 +208,26 @@ async def restore_from_journal(
     async with closing(shared or await open_journal(place, directory)) as journal:
         if shared is not None:
             await check_filled(shared, await read_filling(shared), place.shown)
-        base = next(undamaged_snapshots(snapshots), None) if await journal.oldest() > 1 else None
-        target = Target()
-        await rebuild_from_journal(journal, target, with_end(report, await journal.tail()), base=base)
+        verified = AuthenticatedJournal(journal, lambda: keyring, is_shared=place.is_shared)
+        target = await replay_journal(verified, snapshots, with_end(report, await journal.tail()))
         if target.state.ledger is None:
             raise JournalDamaged(f"{place.shown} holds nothing to rebuild from", path=place.shown, position=1)
         snapshots.open()
         await asyncio.to_thread(lambda: snapshots.replace_all(describe(target.state, target.answered)))
         return describe_restored(target, "")
+
+
+async def replay_journal(
+    journal: Journal, snapshots: SnapshotFolder, report: OnProgress, target: Target | None = None
+) -> Target:
+    """Replay a journal, after this disk's oldest good snapshot if it was trimmed. Raises `JournalDamaged`."""
+    target = target or Target()
+    if await journal.oldest() != 1 and await journal.tail() and (base := next(undamaged_snapshots(snapshots), None)):
+        await target.begin(base)
+        if isinstance(journal, AuthenticatedJournal):
+            journal.start_from(target.state)
+    await rebuild_from_journal(journal, target, report)
+    return target
 
 
 async def _fill_shared(

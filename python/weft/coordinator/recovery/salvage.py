@@ -16,20 +16,22 @@ from pathlib import Path
 import msgspec
 
 from weft.availability.acknowledged_log import check_rebuilt
-from weft.availability.log_assembly import JournalTarget, OnProgress, rebuild_from_journal
-from weft.coordinator.recovery.rebuild import Restored, rebuild_beside, undamaged_snapshots
+from weft.availability.log_assembly import JournalTarget, OnProgress
+from weft.coordinator.recovery.rebuild import Restored, rebuild_beside, replay_journal, undamaged_snapshots
 from weft.journal import Journal, SqliteJournal
+from weft.journal.authentication import AuthenticatedJournal
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.journal.sqlite import FILE_NAME, TAIL_NOTE, UNFINISHED, check_layout
 from weft.journal.sqlite_repair import repair_batch, repair_checksums
 from weft.journal.tail_note import Tail, read_tail
 from weft.model.errors import JournalDamaged, JournalFailed, JournalTrimmed
 from weft.model.ids import Position
-from weft.receipts import SigningKey
+from weft.model.keyring import Keyring
+from weft.receipts.publisher_key import PublisherKey
 
 
 async def salvage_journal(
-    directory: Path, snapshots: SnapshotFolder, key: SigningKey, report: OnProgress, *, forced: bool
+    directory: Path, snapshots: SnapshotFolder, keyring: Keyring, report: OnProgress, *, forced: bool
 ) -> Restored:
     """Rebuild a journal from its own files and the snapshots on this disk.
 
@@ -44,12 +46,13 @@ async def salvage_journal(
         nonlocal noted
         noted = read_tail(directory / TAIL_NOTE)
         try:
-            await _recover_longest(directory, copy, target, snapshots, report, noted)
+            await _recover_longest(directory, copy, target, snapshots, keyring, report, noted)
         finally:
             shutil.rmtree(copy, ignore_errors=True)
         _check(directory, target, noted, forced=forced)
 
     async def check(target: JournalTarget) -> str:
+        key = PublisherKey(keyring)
         return await check_rebuilt(directory, target.state, target.journal, key, "the journal", forced=forced)
 
     restored = await rebuild_beside(directory, snapshots, fill, check)
@@ -81,6 +84,7 @@ async def _recover_longest(
     copy: Path,
     target: JournalTarget,
     snapshots: SnapshotFolder,
+    keyring: Keyring,
     report: OnProgress,
     noted: Tail | None,
 ) -> None:
@@ -95,7 +99,7 @@ async def _recover_longest(
                 f"cannot copy the journal to {copy} for repair: {error.strerror}; fix this and rerun the rebuild",
                 path=str(copy),
             ) from error
-        await _replay_until_damage(copy, target, snapshots, report)
+        await _replay_until_damage(copy, target, snapshots, keyring, report)
         return target.state.marks.position
 
     repaired = await follow_copy(is_repaired=True)
@@ -106,17 +110,17 @@ async def _recover_longest(
 
 
 async def _replay_until_damage(
-    copy: Path, target: JournalTarget, snapshots: SnapshotFolder, report: OnProgress
+    copy: Path, target: JournalTarget, snapshots: SnapshotFolder, keyring: Keyring, report: OnProgress
 ) -> None:
     """Rebuild from a journal up to its first damaged batch, then from a later snapshot if there is one."""
     whole = list(undamaged_snapshots(snapshots))
     journal: Journal | None = None
     with contextlib.suppress(JournalFailed):
-        journal = SqliteJournal(copy)
+        journal = AuthenticatedJournal(SqliteJournal(copy), lambda: keyring, is_shared=False)
     if journal is not None:
         try:
             with contextlib.suppress(JournalDamaged, JournalTrimmed):
-                await rebuild_from_journal(journal, target, report, base=whole[0] if whole else None)
+                await replay_journal(journal, snapshots, report, target)
             # Batches are read in runs, and the damaged run was skipped. Its batches before the damage are good.
             await _replay_single_batches(journal, copy / FILE_NAME, target)
         finally:

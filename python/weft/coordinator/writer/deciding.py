@@ -13,7 +13,7 @@ from weft.core.decision_context import CHANCE_BYTES, DecisionContext
 from weft.core.dispatch import NEEDS_SILENT_NODES, apply, decide
 from weft.core.replay import close_batch
 from weft.core.state import Draft, State
-from weft.model.batch import Batch, Entry, SealedBatch, seal
+from weft.model.batch import Batch, Entry, SealedBatch
 from weft.model.commands import Command
 from weft.model.errors import Internal, WeftError
 from weft.model.events import Event
@@ -118,7 +118,7 @@ class BatchDecider:
             drafted.outcomes.append((pending, events))
         return drafted
 
-    def seal(self, state: State, drafted: Drafted) -> SealedBatch:
+    def seal(self, state: State, drafted: Drafted, encode: Callable[[Batch], SealedBatch]) -> SealedBatch:
         """Make the batch that follows a state. Afterwards the draft has the state that follows from the batch."""
         ledger, marks = drafted.draft.ledger, state.marks
         assert ledger is not None, "the first batch opens the ledger"
@@ -131,6 +131,6 @@ class BatchDecider:
             at_ms=self._clock.now_ms(),
             entries=tuple(drafted.entries),
         )
-        sealed = seal(batch)
+        sealed = encode(batch)
         close_batch(drafted.draft, sealed)
         return sealed

@@ -29,7 +29,7 @@ from weft.core.snapshot import Answered
 from weft.core.state import Draft, State
 from weft.journal import Journal
 from weft.journal.repeated_requests import REPEAT_WINDOW_COUNT
-from weft.model.batch import SealedBatch
+from weft.model.batch import Batch, SealedBatch, seal
 from weft.model.commands import Command, OpenLedger, OpenTerm
 from weft.model.constants import REQUEST_MS_MAX, LedgerPolicy
 from weft.model.digest_encoding import Digest
@@ -107,9 +107,14 @@ class Writer:
         append_ms_max: int = REQUEST_MS_MAX,
         key: str | None = None,
         check_term: Callable[[State], None] = lambda _: None,
+        seal: Callable[[Batch], SealedBatch] = seal,
     ) -> None:
-        """`key` is the public key of this machine. `check_term` raises if this process must not begin a term."""
+        """`key` is the public key of this machine. `check_term` raises if this process must not begin a term.
+
+        `seal` encodes a batch, and signs it if the journal is authenticated.
+        """
         self._key, self._check_may_begin = key, check_term
+        self._seal = seal
         self.state = State()
         self._journal = journal
         self._log = log
@@ -224,7 +229,7 @@ class Writer:
                 )
             ],
         )
-        sealed = self._decider.seal(self.state, drafted)
+        sealed = self._decider.seal(self.state, drafted, self._seal)
         try:
             await self._journal.append(sealed, self.state.marks.position)
         except JournalFailed as error:
@@ -378,7 +383,7 @@ class Writer:
             if not drafted.entries:
                 self._answer(drafted)
                 return
-            sealed = self._decider.seal(self.state, drafted)
+            sealed = self._decider.seal(self.state, drafted, self._seal)
             if len(sealed.body) > self._batch_bytes_max():
                 if not self._halve(waiting, len(sealed.body)):
                     return

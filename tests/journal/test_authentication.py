@@ -1,0 +1,125 @@
+"""A batch that was not written with the cluster's secret is never returned, and so never applied or published."""
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from harness.core import append_all, core_with_nodes
+from harness.fakes import KEYRING, SECRET
+from tests.api_client import node_body, running_coordinator
+from tests.coordinator.test_recovering import offline_ledger
+from weft.journal import Journal, MemoryJournal, SqliteJournal
+from weft.journal.authentication import AuthenticatedJournal
+from weft.model.batch import Batch, Entry, SealedBatch, seal
+from weft.model.celestia_namespace import derive_namespace
+from weft.model.errors import JournalDamaged, Misconfigured
+from weft.model.events import NodeRemoved
+from weft.model.ids import NodeId, Position
+from weft.model.keyring import Keyring, Phase, successor
+from weft.runtime.closing import closing
+
+RELEASED = core_with_nodes("1", "2").log
+"""Unsigned batches, as earlier versions write them."""
+FIRST, SECOND = (successor(SECRET, derive_namespace(bytes(32)), serial, bytes(32)) for serial in (1, 2))
+OTHER = Keyring((b"another secret",))
+
+
+def opened(journal: Journal, keyring: Keyring = KEYRING, *, is_shared: bool = True) -> AuthenticatedJournal:
+    return AuthenticatedJournal(journal, lambda: keyring, is_shared=is_shared)
+
+
+async def next_batch(journal: Journal) -> Batch:
+    """A batch that removes node 1, with the other fields of the last one."""
+    (last,) = await journal.read(Position(await journal.tail() - 1), 1)
+    entry = Entry(sequence=last.batch.entries[-1].sequence + 1, cause="x", event=NodeRemoved(node_id=NodeId("1")))
+    return replace(last.batch, position=Position(last.batch.position + 1), parent=last.digest, entries=(entry,))
+
+
+async def log_signed_by(*keyrings: Keyring) -> MemoryJournal:
+    """A released log, and then one batch under each keyring."""
+    await append_all(journal := MemoryJournal(), RELEASED)
+    for keyring in keyrings:
+        sealed = opened(journal, keyring, is_shared=False).seal(await next_batch(journal))
+        await journal.append(sealed, await journal.tail())
+    return journal
+
+
+async def read_all(journal: Journal, count_max: int = 100) -> list[SealedBatch]:
+    log: list[SealedBatch] = []
+    while run := await journal.read(Position(len(log)), count_max):
+        log += run
+    return log
+
+
+@pytest.mark.parametrize("count_max", [1, 100])
+@pytest.mark.parametrize("forgery", ["unsigned", "copied signature", "another secret"])
+async def test_forged_batch_cannot_follow_a_signed_one(forgery: str, count_max: int) -> None:
+    journal = await log_signed_by(KEYRING)
+    batch = await next_batch(journal)
+    forged = {
+        "unsigned": seal(replace(RELEASED[-1].batch, position=batch.position, parent=batch.parent)),
+        "copied signature": seal(batch),
+        "another secret": opened(journal, OTHER, is_shared=False).seal(batch),
+    }[forgery]
+    await journal.append(forged, await journal.tail())
+    with pytest.raises(JournalDamaged, match=f"position {batch.position} was not written with this cluster's secret"):
+        await read_all(opened(journal), count_max)
+
+
+async def test_released_shared_log_stays_readable_for_earlier_versions() -> None:
+    journal = opened(await log_signed_by())
+    assert await read_all(journal) == RELEASED
+    assert journal.seal(await next_batch(journal)).batch.format == 1
+    assert journal.seal(RELEASED[0].batch).batch.format == 2
+
+
+async def test_shared_log_of_another_secret_is_refused() -> None:
+    journal = await log_signed_by(KEYRING)
+    with pytest.raises(Misconfigured, match="written with another secret"):
+        await read_all(opened(journal, OTHER))
+    assert await read_all(opened(journal, OTHER, is_shared=False)) == await read_all(journal)
+
+
+@pytest.mark.parametrize("count_max", [1, 2, 100])
+@pytest.mark.parametrize("secrets", [(SECOND,), (SECRET, SECOND), (SECRET, FIRST, SECOND)])
+async def test_current_secret_vouches_for_earlier_ones(secrets: tuple[bytes, ...], count_max: int) -> None:
+    journal = await log_signed_by(*(Keyring((one,)) for one in (SECRET, SECRET, FIRST, FIRST, SECOND, SECOND)))
+    reader = opened(journal, Keyring(secrets))
+    for _ in range(2):
+        assert await read_all(reader, count_max) == await read_all(journal)
+
+
+async def test_replaced_secret_signs_no_more() -> None:
+    journal = await log_signed_by(KEYRING, Keyring((FIRST,)))
+    with pytest.raises(Misconfigured, match="secret was rotated"):
+        await read_all(opened(journal))
+    lagging = opened(journal, Keyring((SECRET, FIRST), Phase.PRESENT))
+    await read_all(lagging)
+    assert lagging.seal(await next_batch(journal)).batch.key_serial == 1
+    with pytest.raises(JournalDamaged, match="not written with"):
+        await read_all(opened(await log_signed_by(Keyring((FIRST,)), KEYRING), Keyring((SECRET, FIRST))))
+
+
+@pytest.mark.parametrize("after_snapshot", [False, True])
+@pytest.mark.parametrize(("remedy", "nodes"), [("rebuild", 1), ("authenticate", 0)])
+async def test_coordinator_refuses_an_appended_row(
+    tmp_path: Path, remedy: str, nodes: int, after_snapshot: bool
+) -> None:
+    ledger = offline_ledger(tmp_path)
+    snapshots = ledger._snapshots()
+    async with running_coordinator(SqliteJournal(tmp_path), snapshots=snapshots) as client:
+        await client.ok("POST", "/cluster", {"name": "c", "nodes": [node_body(1)]})
+        if after_snapshot:
+            await client.coordinator.snapshots.take()
+    async with closing(SqliteJournal(tmp_path)) as journal:
+        await journal.append(seal(replace(await next_batch(journal), format=1)), await journal.tail())
+    with pytest.raises(JournalDamaged, match="not written with"):
+        async with running_coordinator(SqliteJournal(tmp_path), snapshots=snapshots):
+            pass
+    for unforced in (ledger.rebuild("journal", None, forced=False), ledger.authenticate(forced=False)):
+        with pytest.raises(JournalDamaged):
+            await unforced
+    await (ledger.rebuild("journal", None, forced=True) if remedy == "rebuild" else ledger.authenticate(forced=True))
+    async with running_coordinator(SqliteJournal(tmp_path), snapshots=snapshots) as client:
+        assert (await client.ok("GET", "/cluster"))["nodes"] == nodes
