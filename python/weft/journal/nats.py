@@ -44,6 +44,7 @@ from weft.journal.nats_client import (
     PAUSE_S,
     LoginRefusedError,
     NatsClient,
+    UntrustedServerError,
     await_answer,
     check_version,
     close_in_background,
@@ -100,6 +101,12 @@ class NatsJournal:
         """Connect. Raises `JournalFailed` when no server answers, `Misconfigured` when servers would lose batches."""
         try:
             connection = await connect(place.servers, JOURNAL_CONNECT_MS_MAX)
+        except UntrustedServerError as error:
+            raise Misconfigured(
+                f"the NATS server at {place.shown} is not trusted ({error}); require TLS there, and name a private CA "
+                "in SSL_CERT_FILE",
+                variable="WEFT_JOURNAL",
+            ) from error
         except LoginRefusedError as error:
             raise Misconfigured(
                 f"the NATS server at {place.shown} rejected the login ({error}); check the user and the password, or "

@@ -9,6 +9,7 @@ gets a timeout. So the refusal is stored and included in error messages.
 """
 
 import asyncio
+import ssl
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote
@@ -38,11 +39,17 @@ class LoginRefusedError(NatsError):
     """Every server refuses the user, the password or the token."""
 
 
+class UntrustedServerError(LoginRefusedError):
+    """The URL asks for TLS, and the server has none, or a certificate that does not verify."""
+
+
 class NatsClient(Client):
     """A client that remembers refusals, and whose requests end when they are cancelled."""
 
-    def __init__(self, server_count: int) -> None:
+    def __init__(self, server_count: int, *, needs_tls: bool = False) -> None:
         super().__init__()
+        self._needs_tls = needs_tls
+        self.is_untrusted = False
         self.login_refused = asyncio.Event()
         self._server_count = server_count
         self._refusal, self._refused_s = "", 0.0
@@ -62,12 +69,20 @@ class NatsClient(Client):
         """Record an error that does not belong to a call."""
         text = str(error).lower()
         is_login = "authorization violation" in text or "authentication" in text
+        self.is_untrusted = isinstance(error, ssl.CertificateError | UntrustedServerError)
+        is_login = is_login or self.is_untrusted
         if is_login or "permissions violation" in text:
             self._refusal, self._refused_s = str(error), asyncio.get_running_loop().time()
         if is_login:
             self._refused_logins += 1
             if self._refused_logins >= self._server_count:
                 self.login_refused.set()
+
+    def _connect_command(self) -> bytes:
+        """The login. nats-py uses TLS only if the server asks for it, and would send this in plaintext otherwise."""
+        if self._needs_tls and not self._server_info.get("tls_required"):
+            raise UntrustedServerError("it does not require TLS")
+        return super()._connect_command()
 
 
 class Login(NamedTuple):
@@ -91,7 +106,7 @@ def split_login(address: str) -> tuple[str, Login]:
 
 async def connect(servers: Sequence[str], within_ms: int) -> NatsClient:
     """Try the servers in order. Raises `LoginRefusedError`, `TimeoutError` and the errors of nats-py."""
-    client = NatsClient(len(servers))
+    client = NatsClient(len(servers), needs_tls=servers[0].startswith("tls://"))
     addresses, logins = zip(*map(split_login, servers), strict=True)
     connecting = asyncio.ensure_future(
         client.connect(
@@ -119,7 +134,8 @@ async def connect(servers: Sequence[str], within_ms: int) -> NatsClient:
             connecting.cancel()
             close_in_background(client, connecting)
     if not connecting.done():
-        raise LoginRefusedError(client.refusal) if client.login_refused.is_set() else TimeoutError
+        refusal = UntrustedServerError if client.is_untrusted else LoginRefusedError
+        raise refusal(client.refusal) if client.login_refused.is_set() else TimeoutError
     await connecting
     return client
 

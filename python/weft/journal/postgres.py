@@ -22,6 +22,7 @@ repeated.
 
 import asyncio
 import contextlib
+import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
 
@@ -102,6 +103,8 @@ _POOL_MAX: Final = 3
 _SESSION: Final = {
     "application_name": "weft",
     "jit": "off",
+    # A server does not notice that a client has given up waiting for a lock, so abandoned sessions would pile up.
+    "lock_timeout": "3s",
     "synchronous_commit": "on",
     # With stricter isolation the second of two appends would fail with an error instead of finding the position taken.
     "default_transaction_isolation": "read committed",
@@ -353,7 +356,8 @@ class PostgresJournal:
             try:
                 return str(await self._ask("reach", lambda server: server.fetchval("SHOW fsync"), left_ms))
             except JournalFailed as error:
-                if not isinstance(error.__cause__, _GONE) or loop.time() + _PAUSE_S >= deadline_s:
+                may_pass = isinstance(error.__cause__, _GONE) and not isinstance(error.__cause__, ssl.CertificateError)
+                if not may_pass or loop.time() + _PAUSE_S >= deadline_s:
                     raise
             await asyncio.sleep(_PAUSE_S)
 
@@ -409,6 +413,8 @@ class PostgresJournal:
         """Open the connection for appends and prepare the statement on it."""
         self._writer = await self._hosts.connect(session=_SESSION)
         self._append = await self._writer.prepare(_APPEND.format(name=self._name))
+        # Preparing ends without a Sync message, so its transaction and its table locks last until the next request.
+        await self._writer.execute("SELECT")
 
     def _close_writer(self) -> None:
         if self._writer is not None:
@@ -449,6 +455,10 @@ class PostgresJournal:
         connection = await self._pool.acquire()
         try:
             return await question(connection)
+        except asyncpg.ReadOnlySQLTransactionError:
+            # The next connection looks for the primary again.
+            connection.terminate()
+            raise
         except asyncpg.PostgresError:
             raise
         except BaseException:

@@ -19,16 +19,18 @@ _NEXT: Final = (asyncpg.PostgresError, asyncpg.InternalClientError, OSError, Tim
 """Errors after which another host may still work: no answer, a server that is starting, a standby."""
 
 
+class ReadOnlyServerError(OSError):
+    """The server is a standby. Like a refused connection, that may change: it is promoted, or its name moves on."""
+
+
 class PostgresHosts:
-    """The addresses, one per host. With several, only a writable one is used."""
+    """The addresses, one per host. Only a writable server is used."""
 
     def __init__(self, addresses: Sequence[str]) -> None:
         self._addresses = list(addresses)
 
     async def connect(self, *_: object, session: Mapping[str, str] = MappingProxyType({}), **settings: Any) -> Any:
         """Connect to the first host that works, and set `session` there. Raises the error of the last one."""
-        if len(self._addresses) > 1:
-            settings.setdefault("target_session_attrs", "read-write")
         count = len(self._addresses)
         for turn, address in enumerate(list(self._addresses), 1):
             try:
@@ -68,13 +70,16 @@ class PostgresHosts:
 
 
 async def _set_session(connection: Any, session: Mapping[str, str]) -> Any:
-    """Set the session's settings, and check that they hold. Raises `Misconfigured`."""
-    if not session:
-        return connection
+    """Set the session's settings, and check that they hold. Raises `Misconfigured`, `ReadOnlyServerError`."""
+    asked = ", ".join(f"current_setting('{name}')" for name in ("transaction_read_only", *session))
     try:
         async with asyncio.timeout(CONNECT_MS_MAX / 1_000):
-            await connection.execute("; ".join(f"SET {name} = '{value}'" for name, value in session.items()))
-            found = await connection.fetchrow("SELECT " + ", ".join(f"current_setting('{name}')" for name in session))
+            if session:
+                await connection.execute("; ".join(f"SET {name} = '{value}'" for name, value in session.items()))
+            # Not `target_session_attrs`, which trusts what a pooler may have remembered from before a promotion.
+            read_only, *found = await connection.fetchrow(f"SELECT {asked}")
+        if read_only == "on":
+            raise ReadOnlyServerError("the server is a standby or read-only; WEFT_JOURNAL must lead to the primary")
     except (asyncpg.InvalidSQLStatementNameError, asyncpg.DuplicatePreparedStatementError) as error:
         connection.terminate()
         raise pooled(str(error).partition("\n")[0]) from error
