@@ -1,15 +1,18 @@
 """Decides between two branches of a log that continue from the same position.
 
 A journal gives each position to one batch. Layers may have two, if a person abandoned the log from some position on,
-for example after a disk was lost, and it continued from there. This is a *fork*. The order in which a layer returns the
-branches means nothing. So for every batch that competes with an applied one, its digest, parent and term are stored,
-and the decision is made after all layers were read.
+for example after a disk was lost, and it continued from there. This is a *fork*. The order in which most layers return
+the branches means nothing. So for every batch that competes with an applied one, its digest, parent and term are
+stored, and the decision is made after all layers were read.
 
 If an operator chose a branch (`weft ledger choose`), its next term names the first batches of the others, and these are
-abandoned. Otherwise, at the first position where two branches differ, the later term counts, because the coordinator
-that continued the log began a new one. If the terms are equal, the batch that another one names as its parent was
-committed. If that does not decide either, or the batch that connects a branch to the log is missing, the position is
-reported. With an abandoned branch, everything that builds on it is dropped, however many terms it contains, because
+abandoned. A batch that came *late* to an ordered layer loses too, because its writer has seen the rival and refused the
+write (`weft.availability.fork_guard`). Otherwise, at the first position where two branches differ, the later term
+counts, because the coordinator that continued the log began a new one. If the terms are equal, the batch that another
+one names as its parent was committed. If that does not decide either, or the batch that connects a branch to the log is
+missing, the position is reported.
+
+With an abandoned branch, everything that builds on it is dropped, however many terms it contains, because
 every start of a coordinator begins a term.
 
 Known limit: if the rebuild started from a snapshot, only the batch at the snapshot's own position is compared, not
@@ -20,7 +23,7 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
-from weft.model.batch import SealedBatch
+from weft.model.batch import AUTHENTICATED_FORMAT, SealedBatch
 from weft.model.digest_encoding import Digest
 from weft.model.errors import JournalDamaged, LogForked
 from weft.model.ids import Position, Term
@@ -48,11 +51,26 @@ class Beside(NamedTuple):
     term: Term
 
 
+class Arrivals:
+    """Which batches came to an ordered layer after another one with the same parent."""
+
+    def __init__(self) -> None:
+        self._first: dict[Digest, Digest] = {}
+        self.late: set[Digest] = set()
+
+    def see(self, sealed: SealedBatch) -> None:
+        """Take the layer's next batch. Only the writers of signed batches look for rivals."""
+        is_first = self._first.setdefault(sealed.batch.parent, sealed.digest) == sealed.digest
+        if not is_first and sealed.batch.format == AUTHENTICATED_FORMAT:
+            self.late.add(sealed.digest)
+
+
 class Branches:
     """The applied batches, with 32 bytes for each, and the batches that compete with them."""
 
     def __init__(self, chosen: Chosen) -> None:
         self._chosen = chosen
+        self.arrivals = Arrivals()
         self.abandoned: set[Digest] = set()
         """The first batches of branches that an operator gave up."""
         self.begin(Position(0), Digest(bytes(_DIGEST_BYTES)), Term(0))
@@ -134,7 +152,7 @@ class Branches:
         if self._base < position and self._digest_at(position) in self.abandoned:
             raise OtherBranch(position, root.digest)
         if position == self._base:
-            if root.term < self._base_term:
+            if root.term < self._base_term or root.digest in self.arrivals.late:
                 return True
             raise _undecided(position, "and a snapshot names a different one than the layers have")
         if self._digest_at(Position(position - 1)) != root.parent:
@@ -149,6 +167,11 @@ class Branches:
             )
         if self._chosen.get(position) == self._digest_at(position):
             return True
+        late = self.arrivals.late
+        if (root.digest in late) != (self._digest_at(position) in late):
+            if root.digest in late:
+                return True
+            raise OtherBranch(position, root.digest)
         term = self._term_at(position)
         if root.term != term:
             if root.term > term:
@@ -170,12 +193,17 @@ class Branches:
 
 
 def choose(
-    position: Position, fitting: list[SealedBatch], chosen: Chosen, abandoned: Collection[Digest] = ()
+    position: Position,
+    fitting: list[SealedBatch],
+    chosen: Chosen,
+    abandoned: Collection[Digest],
+    late: Collection[Digest],
 ) -> list[SealedBatch]:
-    """The batches that may count among those that fit: the chosen one, otherwise those of the latest term."""
+    """The batches that may count among those that fit: the chosen one, otherwise the first, or the latest term's."""
     if position in chosen:
         return [sealed for sealed in fitting if sealed.digest == chosen[position]]
     fitting = [sealed for sealed in fitting if sealed.digest not in abandoned]
+    fitting = [sealed for sealed in fitting if sealed.digest not in late] or fitting
     term = max((sealed.batch.term for sealed in fitting), default=0)
     return [sealed for sealed in fitting if sealed.batch.term == term]
 

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from weft.availability.cursors import Cursors
+from weft.availability.fork_guard import ForkGuard
 from weft.availability.layer import commit_to, puts_at_once, read_blob
 from weft.availability.layers.concurrent_fetches import gather_all
 from weft.availability.shipping import Shipping
@@ -40,7 +41,10 @@ class Follower:
         policy: ReconcilePolicy,
         check_soon: Callable[[Role], None],
         log: Log,
+        guard: ForkGuard | None = None,
     ) -> None:
+        """With a `guard`, the cursor moves only over batches that have passed its check."""
+        self._guard = guard
         self._layer, self._shipping, self._cursors, self._state = layer, shipping, cursors, state
         self._policy, self._check_soon, self._log = policy, check_soon, log
         self._is_primary: Final = layer.role is Role.PRIMARY
@@ -65,7 +69,9 @@ class Follower:
         failure_count, self._is_requested = self.failure_count, self._state.now.lag > 0
         self._state.update()
         await self._state.until(
-            lambda now: now.lag == 0 or now.active is not Role.PRIMARY or self.failure_count > failure_count
+            lambda now: (
+                now.lag == 0 or now.active is not Role.PRIMARY or self.failure_count > failure_count or bool(now.fork)
+            )
         )
 
     @property
@@ -75,6 +81,8 @@ class Follower:
 
     def _is_wanted(self, now: Routing) -> bool:
         """Whether this layer should take batches now."""
+        if now.fork:
+            return False
         if not self._is_primary:
             return now.lead is self._layer.role
         is_awaited = now.lead is Role.PRIMARY and now.unshipped > 0
@@ -102,6 +110,8 @@ class Follower:
         batches = await self._shipping.read(cursor, count)
         # A generator, because `gather_all` may be cancelled before it starts, and would then await none of them.
         await self._state.during(self._is_wanted, gather_all(self._put(sealed, is_behind) for sealed in batches))
+        if self._guard is not None:
+            await self._state.during(self._is_wanted, self._guard.check(batches))
         self.failure_count, self.last_error = 0, None
         self._cursors.advance(self._layer.role, batches)
         if is_behind:

@@ -125,6 +125,13 @@ class Layer(Protocol):
         """Close connections. Stored blobs remain."""
 
 
+class OrderedLayer(Layer, Protocol):
+    """A layer that all readers scan in the same order, whoever has put its blobs."""
+
+    async def cursor_before(self, commitment: Commitment) -> Cursor:
+        """A cursor shortly before the first copy of a blob; `START` if its place is not known."""
+
+
 async def read_blob(layer: Layer, commitment: Commitment) -> bytes:
     """Return a blob from a layer, verified and within a deadline. Raises `LayerFailed`."""
     try:
@@ -162,6 +169,11 @@ def without_archive(layer: Layer) -> Layer:
     """
     view: Callable[[], Layer] | None = getattr(layer, "without_archive", None)
     return layer if view is None else view()
+
+
+def ordered(layer: Layer) -> OrderedLayer | None:
+    """The layer as one with a total order; None if it has none. Those that have one say so with this attribute."""
+    return getattr(layer, "ordered", None)
 
 
 def puts_at_once(layer: Layer) -> int:

@@ -23,7 +23,7 @@ import msgspec
 
 from weft.availability.branches import Branches, Chosen, OtherBranch, choose
 from weft.availability.catalogue import Catalogue, Entry
-from weft.availability.layer import Layer
+from weft.availability.layer import Layer, ordered
 from weft.core.replay import follow
 from weft.core.snapshot import Answered, Snapshot, restore
 from weft.core.state import State
@@ -225,6 +225,8 @@ class _Assembly:
             async for entries in catalogue.read(layer):
                 for entry in entries:
                     try:
+                        if entry.is_batch and ordered(layer):
+                            self._branches.arrivals.see(entry.unseal())
                         self.offer(entry)
                     except JournalDamaged:
                         catalogue.passed_over += 1
@@ -314,7 +316,10 @@ class _Assembly:
         parent = self._target.state.marks.log_digest
         found = self._waiting.get(self._position + 1, {}).values()
         fitting = [sealed for sealed in found if sealed.batch.parent == parent]
-        fitting = choose(Position(self._position + 1), fitting, self._chosen, self._branches.abandoned)
+        branches = self._branches
+        fitting = choose(
+            Position(self._position + 1), fitting, self._chosen, branches.abandoned, branches.arrivals.late
+        )
         if len(fitting) <= 1:
             return fitting[0] if fitting else None
         # Two batches of one term fit. The one that the next batch names as its parent was committed. Without a next

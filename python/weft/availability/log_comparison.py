@@ -18,8 +18,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from weft.availability.branches import Arrivals
 from weft.availability.catalogue import Blobs, Catalogue, Entry, Looked, spell_time
-from weft.availability.layer import START, Commitment, Cursor, Kept, Layer
+from weft.availability.layer import START, Commitment, Cursor, Kept, Layer, ordered
 from weft.availability.notes import Notes
 from weft.core.snapshot import Snapshot
 from weft.journal import Journal
@@ -54,6 +55,8 @@ class HeldBatch(NamedTuple):
     at_ms: int
     abandoned: frozenset[Digest]
     blobs: Blobs
+    is_late: bool = False
+    """Whether an ordered layer has a rival before it."""
 
 
 class Branch(msgspec.Struct, frozen=True, kw_only=True):
@@ -111,6 +114,8 @@ def later_branch(one: Branch, other: Branch) -> Branch | None:
         return other
     if theirs.digest in one.abandoned:
         return one
+    if mine.is_late != theirs.is_late:
+        return other if mine.is_late else one
     if mine.term == theirs.term:
         return None
     return one if mine.term > theirs.term else other
@@ -132,6 +137,7 @@ class LogComparison:
         self._held: dict[Place, HeldBatch] = {}
         self._bodies: dict[Digest, bytes] = {}
         self._bodies_bytes = 0
+        self._arrivals = Arrivals()
         self._run: dict[Position, Digest] = {}
         self._pieces: dict[Place, list[tuple[Layer, Commitment]]] = {}
 
@@ -147,7 +153,7 @@ class LogComparison:
                 elif place not in self._held and not await self.has(*place):
                     # The check of that layer reports a damaged batch.
                     with suppress(JournalDamaged):
-                        self._hold(entry)
+                        self._hold(entry, layer)
         return catalogue.cursor
 
     async def branches(self) -> list[Branch]:
@@ -220,8 +226,10 @@ class LogComparison:
             after = run[-1].batch.position
         return found
 
-    def _hold(self, entry: Entry) -> None:
+    def _hold(self, entry: Entry, layer: Layer) -> None:
         sealed = entry.unseal()
+        if ordered(layer):
+            self._arrivals.see(sealed)
         batch = sealed.batch
         self._held[batch.position, sealed.digest] = HeldBatch(
             position=batch.position,
@@ -231,6 +239,7 @@ class LogComparison:
             at_ms=batch.at_ms,
             abandoned=abandoned_by(batch),
             blobs=entry.blobs,
+            is_late=sealed.digest in self._arrivals.late,
         )
         if self._bodies_bytes + len(sealed.body) <= COMPARED_BYTES_MAX:
             self._bodies[sealed.digest] = sealed.body

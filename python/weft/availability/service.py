@@ -22,8 +22,9 @@ from weft.availability.circuit_breaker import CircuitBreaker
 from weft.availability.consistency import Consistency, Expected, compare
 from weft.availability.cursors import SYNCED_BATCHES, Cursors
 from weft.availability.follower import Follower
+from weft.availability.fork_guard import ForkGuard
 from weft.availability.health_checks import Monitor
-from weft.availability.layer import Commitment, Layer, commit_to
+from weft.availability.layer import Commitment, Layer, commit_to, ordered
 from weft.availability.notes import Notes
 from weft.availability.posted_blobs import COUNTS, PostedBlobs, Report
 from weft.availability.primary_repair import Held, Lacking, mend_primary
@@ -105,12 +106,18 @@ class LogAvailability:
             available_ms_max,
             self._anchor,
         )
+        chain = ordered(self._primary)
+        self._guard = None if chain is None else ForkGuard(chain, journal, self.shipping, state, key, log)
+        guards, check_soon = {Role.PRIMARY: self._guard}, self.monitor.check_soon
         self.followers = {
-            role: Follower(layer, self.shipping, cursors, state, policy.reconcile, self.monitor.check_soon, log)
+            role: Follower(layer, self.shipping, cursors, state, policy.reconcile, check_soon, log, guards.get(role))
             for role, layer in self.layers.items()
         }
         self.posted = PostedBlobs(self.layers, self.notes, state, self.monitor, policy.reconcile, clock, log, metrics)
-        self.snapshots = LayerSnapshots(self._primary, self.posted.post, self.notes, journal, self.shipping.wrap, clock)
+        checked = None if self._guard is None else self._guard.until_checked
+        self.snapshots = LayerSnapshots(
+            self._primary, self.posted.post, self.notes, journal, self.shipping.wrap, clock, checked
+        )
         self.branches = BranchWatch(layers, journal, key, self.notes, state, log)
         self._checkpoint = None if shared is None else ShippingCheckpoint(shared, self._primary.identity, log)
         metrics.gauges(
@@ -141,7 +148,7 @@ class LogAvailability:
         """Ship what is possible within the time limit, then close the layers and the notes."""
         if self._task is not None:
             if not self._task.done():
-                if not await self.state.until(lambda now: now.unshipped == 0, DRAIN_MS_MAX / 2_000):
+                if not await self.state.until(lambda now: now.unshipped == 0 or bool(now.fork), DRAIN_MS_MAX / 2_000):
                     now = self.state.now
                     self._log.warning(
                         "stopping before some batches reached a layer", first=now.available + 1, last=now.committed
@@ -262,7 +269,8 @@ class LogAvailability:
                 batches[sealed.batch.position] = Expected(roles, [[*map(commit_to, split)] for split in splits])
         compared = await compare(self.layers, [*expected, *batches.values()])
         branches = tuple(f"the log has another {branch}; see: weft ledger branches" for branch in self.branches.found)
-        return Consistency(compared.verified, (*compared.details, *branches))
+        fork = [self.state.now.fork] if self.state.now.fork else []
+        return Consistency(compared.verified, (*compared.details, *branches, *fork))
 
     def _held(self) -> Held:
         return Held(Catalogue((self._key.public,), self._cluster_id), self.shipping)
@@ -284,6 +292,8 @@ class LogAvailability:
             "checkpoints": self._write_checkpoints,
             "branches": partial(self.branches.run, self._cluster_id),
         }
+        if self._guard is not None:
+            works["forks"] = self._guard.watch
         async with asyncio.TaskGroup() as group:
             for name, work in works.items():
                 group.create_task(keep_running(name, work, self._log.error), name=name)
@@ -319,7 +329,9 @@ class LogAvailability:
             self._log.warning("the primary could not be read completely", reason=str(error))
         async with aclosing(held.missing(self.cursors.primary, until)) as missing:
             first = await anext(missing, None)
-        self.cursors.primary = until if first is None else Position(first.batch.position - 1)
+        last = until if first is None else first.batch.position - 1
+        # The last batches in the layer may have lost to a rival, so the guard must see them.
+        self.cursors.primary = Position(max(self.cursors.primary, last - SYNCED_BATCHES) if self._guard else last)
 
     async def _end_outages(self) -> None:
         while True:

@@ -90,20 +90,31 @@ class Shipping:
 
     def check(self) -> None:
         """Raise `NoLayer` when no write could be acknowledged now."""
+        if self._state.now.fork:
+            raise NoLayer(self._state.now.fork)
         if self._waits and self._state.now.active is None:
             raise NoLayer("no data availability layer can accept a write now, and nothing was done; try again")
 
     async def has_room(self, within_ms: int) -> bool:
         """Wait until another batch may be committed, at most this long."""
         if self._waits:
-            await self._state.until(lambda now: _is_open(now) or now.active is None, within_ms / 1_000)
+            await self._state.until(
+                lambda now: _is_open(now) or now.active is None or bool(now.fork), within_ms / 1_000
+            )
         return not self._waits or _is_open(self._state.now)
 
     async def reached(self, position: Position) -> None:
-        """Return when a position is available. Raises `NotAvailableYet` after the timeout."""
-        if self._waits and not await self._state.until(
-            lambda now: now.available >= position and not self._anchor.is_missing, self.available_ms_max / 1_000
-        ):
+        """Return when a position is available. Raises `NotAvailableYet` after the timeout, `NoLayer` after a fork."""
+
+        def is_reached(now: Routing) -> bool:
+            return now.available >= position and not self._anchor.is_missing
+
+        if not self._waits or is_reached(self._state.now):
+            return
+        await self._state.until(lambda now: is_reached(now) or bool(now.fork), self.available_ms_max / 1_000)
+        if not is_reached(self._state.now):
+            if self._state.now.fork:
+                raise NoLayer(self._state.now.fork)
             reason = f" ({self.last_error})" if self.last_error else ""
             raise NotAvailableYet(
                 f"position {position} is committed, but no data availability layer has it yet{reason}; "
@@ -137,4 +148,4 @@ class Shipping:
 
 
 def _is_open(now: Routing) -> bool:
-    return now.active is not None and now.unshipped < SHIPPED_AHEAD_BATCHES_MAX
+    return not now.fork and now.active is not None and now.unshipped < SHIPPED_AHEAD_BATCHES_MAX

@@ -48,12 +48,19 @@ class LayerSnapshots:
         journal: Journal,
         wrap: Callable[[SealedBatch], list[bytes]],
         clock: Clock,
+        until_checked: Callable[[Position], Awaitable[None]] | None = None,
     ) -> None:
-        """`post` stores a blob in the layer that takes writes; from a fallback it is copied to the primary later."""
+        """`post` stores a blob in the layer that takes writes; from a fallback it is copied to the primary later.
+
+        `until_checked` returns when the log up to a position is known not to have lost to another branch.
+        """
+        self._until_checked = until_checked
         self._primary, self._post, self._notes = primary, post, notes
         self._journal, self._wrap, self._clock = journal, wrap, clock
 
     async def put(self, position: Position, envelopes: Sequence[bytes]) -> None:
+        if self._until_checked is not None:
+            await self._until_checked(position)
         for start in range(0, len(envelopes), _AT_ONCE):
             await asyncio.gather(*map(self._post, envelopes[start : start + _AT_ONCE]))
         stored = _Stored(

@@ -58,6 +58,8 @@ class Routing(msgspec.Struct, frozen=True, kw_only=True):
     lag_max: float = math.inf
     """How far a fallback may be ahead of the primary. It shrinks while the primary catches up."""
     is_cursor_stuck: bool = False
+    fork: str = ""
+    """Why no write is accepted any more: another coordinator has continued the log."""
     posted: int = 0
     """Posted blobs that only a fallback has."""
     posted_stuck: int = 0

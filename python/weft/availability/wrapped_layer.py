@@ -5,8 +5,10 @@ from weft.availability.layer import (
     Cursor,
     Layer,
     LayerHealth,
+    OrderedLayer,
     Receipt,
     Scan,
+    ordered,
     puts_at_once,
     retried_count,
     without_archive,
@@ -43,6 +45,11 @@ class WrappedLayer:
     def retried_count(self) -> int:
         """How many requests were retried inside."""
         return retried_count(self._layer)
+
+    @property
+    def ordered(self) -> OrderedLayer | None:
+        """The layer inside, if it has a total order."""
+        return ordered(self._layer)
 
     def without_archive(self) -> Layer:
         """The layer inside, without copies on this machine."""

@@ -273,6 +273,8 @@ class AvailabilityHandlers:
 
     def _write_trouble(self, now: Routing) -> str | None:
         """Why the next write would wait or be refused; None if it would be taken."""
+        if now.fork:
+            return now.fork
         if now.active_health is not LayerHealth.HEALTHY:
             return f"the active layer is not healthy ({now.standing.value})"
         if self._acknowledgement is Acknowledgement.AVAILABLE and now.has_backlog:
@@ -288,7 +290,7 @@ class AvailabilityHandlers:
         return self._availability
 
     def _spell_health(self, now: Routing | None) -> str:
-        if not self._writer.is_writing or (now is not None and now.active is None):
+        if not self._writer.is_writing or (now is not None and (now.active is None or now.fork)):
             return "unavailable"
         if now is None:
             return "healthy"

@@ -15,7 +15,8 @@ What if the secret was on the lost disk as well? Then the cluster's own blobs lo
 any blob of another publisher stops the start. If WEFT_SECRET is set, such blobs belong to other clusters.
 
 Known weakness: a journal in a file belongs to one machine. If two machines are started one after the other with the
-same secret and layers, both continue the same log. Stop the first one before starting the second.
+same secret and layers, both continue the same log, and only Celestia stops one of them. Stop the first one before
+starting the second.
 """
 
 import asyncio

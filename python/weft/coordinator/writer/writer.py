@@ -545,14 +545,18 @@ class Writer:
         A repeat of a command that was committed meanwhile gets its answer.
         """
         refused, self._queue = self._queue, deque()
+        error = NoLayer("no data availability layer has accepted the last batches yet, and nothing was done")
+        try:
+            if self._shipping is not None:
+                self._shipping.check()
+        except NoLayer as reason:
+            error = reason
         for pending in refused:
             if pending.named and (answer := self._repeats.find(pending.cause)) is not None:
                 pending.answer(answer)
                 continue
             self._commands.add(1, "unavailable")
-            pending.refuse(
-                NoLayer("no data availability layer has accepted the last batches yet, and nothing was done")
-            )
+            pending.refuse(error)
 
 
 def _always() -> bool:

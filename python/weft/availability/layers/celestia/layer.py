@@ -20,12 +20,14 @@ from weft.availability.blob_parts import CELESTIA_BLOB_BYTES_MIN
 from weft.availability.layer import (
     LAYER_PROBE_MS_MAX,
     LAYER_SCAN_BLOBS_MAX,
+    START,
     UNREAD,
     Commitment,
     Cursor,
     Kept,
     Layer,
     LayerHealth,
+    OrderedLayer,
     Receipt,
     Scan,
     check_size,
@@ -123,6 +125,16 @@ class CelestiaLayer:
         self._failed.clear()
         self._archive_up_to(height)
         return Receipt(commitment, height)
+
+    @property
+    def ordered(self) -> OrderedLayer:
+        """The chain orders the blobs of all publishers."""
+        return self
+
+    async def cursor_before(self, commitment: Commitment) -> Cursor:
+        """The beginning of the block in which the archive has first seen a blob."""
+        place = await self._archive.place_of(commitment)
+        return START if place is None else _spell(place.height, 0)
 
     def without_archive(self) -> Layer:
         """The blobs that the node has now, without the archive."""
