@@ -90,7 +90,7 @@ async def test_branches_are_listed(tmp_path: Path, capsys: pytest.CaptureFixture
     day, night = core_with("1", then="day").log, core_with("1", then="night").log
     await write_journal(tmp_path, day)
     server, offline = await server_with(day, night), offline_ledger(tmp_path)
-    offline._open_layers = lambda: nullcontext({Role.PRIMARY: server})  # type: ignore[method-assign]
+    offline._open_layers = lambda *_: nullcontext({Role.PRIMARY: server})  # type: ignore[method-assign]
     await offline.list_branches()
     own, other = capsys.readouterr().out.splitlines()
     assert f"{day[-1].digest.hex()[:12]} with positions 4 to {len(day)}" in own
@@ -108,7 +108,7 @@ async def test_chosen_branch_counts_from_then_on(tmp_path: Path, *, is_own: bool
         await write_journal(disk, day)
     server = await server_with(day, night)
     offline = offline_ledger(disk)
-    offline._open_layers = lambda: nullcontext({Role.PRIMARY: server})  # type: ignore[method-assign]
+    offline._open_layers = lambda *_: nullcontext({Role.PRIMARY: server})  # type: ignore[method-assign]
     await offline.choose_branch(chosen[-1].digest.hex()[:8], None)
     log = await read_log(disk)
     assert log[:-1] == chosen

@@ -145,7 +145,7 @@ async def test_lost_secret_prevents_start(tmp_path: Path) -> None:
         CountingRandom(),
         Log(io.StringIO(), int),
     )
-    offline._open_layers = lambda: nullcontext({Role.PRIMARY: server})
+    offline._open_layers = lambda *_: nullcontext({Role.PRIMARY: server})
     with pytest.raises(JournalFailed, match="set WEFT_SECRET to the cluster's current secret"):
         await offline.rebuild("layers", None, forced=False)
 

@@ -5,10 +5,10 @@ catalogue checks their signatures and joins the parts. The start, a rebuild, the
 the primary all read layers through it. It keeps nothing but unfinished parts, so its memory does not grow with the log.
 """
 
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -26,6 +26,8 @@ from weft.receipts import PublicKey
 Looked = Callable[[str, int], None]
 """Called with a layer's name and the number of blobs read so far."""
 Blobs = Sequence[tuple[Layer, Commitment]]
+FOREIGN_KEYS_MAX: Final = 4
+"""Keys of other publishers that an error lists. Anyone can post under any number of keys."""
 
 
 class Entry(NamedTuple):
@@ -57,6 +59,7 @@ class Catalogue:
         self._blobs_of_parts: dict[Digest, list[tuple[Layer, Commitment]]] = {}
         self.blob_count = self.passed_over = self.foreign_count = 0
         """The blobs read; those that were of no use; those that other publishers signed."""
+        self.foreign_keys: list[str] = []
         self.damaged: dict[Commitment, None] = {}
         """Blobs that a layer lists and cannot return undamaged."""
         self.cursor = START
@@ -67,6 +70,7 @@ class Catalogue:
         async for scan in read_through(layer, after):
             self.blob_count += len(scan.kept)
             self.foreign_count += scan.foreign_count
+            self._note_foreign(scan.foreign_keys)
             self.damaged |= dict.fromkeys(scan.damaged)
             for kept in scan.kept:
                 self.damaged.pop(kept.commitment, None)
@@ -94,7 +98,11 @@ class Catalogue:
         except (BlobForeign, JournalDamaged) as error:
             self.passed_over += 1
             self.foreign_count += error.facts.get("reason") == "key"
+            self._note_foreign([str(key)] if (key := error.facts.get("publisher")) else [])
         return None
+
+    def _note_foreign(self, keys: Iterable[str]) -> None:
+        self.foreign_keys = [*dict.fromkeys((*self.foreign_keys, *keys))][:FOREIGN_KEYS_MAX]
 
 
 class FoundLog(msgspec.Struct, kw_only=True):
@@ -111,10 +119,11 @@ class FoundLog(msgspec.Struct, kw_only=True):
 
 
 class Survey(NamedTuple):
-    """The logs signed by one publisher, longest first, and the number of blobs by others."""
+    """The logs signed by one publisher, longest first, the number of blobs by others, and their first keys."""
 
     logs: Sequence[FoundLog]
     foreign_count: int
+    foreign_keys: Sequence[str] = ()
 
 
 async def survey_layers(layers: Sequence[Layer], publisher: PublicKey, looked: Looked) -> Survey:
@@ -130,7 +139,7 @@ async def survey_layers(layers: Sequence[Layer], publisher: PublicKey, looked: L
                     # A rebuild reports what is wrong with a batch.
                     with suppress(JournalDamaged, LaterVersion):
                         log.written_at_ms = entry.unseal().batch.at_ms if entry.is_batch else log.written_at_ms
-    return Survey(sorted(found.values(), key=lambda log: -log.last), catalogue.foreign_count)
+    return Survey(sorted(found.values(), key=lambda log: -log.last), catalogue.foreign_count, catalogue.foreign_keys)
 
 
 def spell_time(at_ms: int) -> str:

@@ -62,7 +62,8 @@ class Scan(NamedTuple):
     """A part of a layer's blobs, and the cursor for the next. `is_end` means that there is no more now.
 
     A part may be empty without being the end. `damaged` names listed blobs that the layer cannot return undamaged, so
-    that the reader can look in another layer. `foreign_count` is the number of blobs by other publishers.
+    that the reader can look in another layer. `foreign_count` is the number of blobs by other publishers, and
+    `foreign_keys` are the keys that they name, in hex.
     """
 
     kept: Sequence[Kept]
@@ -70,6 +71,7 @@ class Scan(NamedTuple):
     is_end: bool
     damaged: Sequence[Commitment] = ()
     foreign_count: int = 0
+    foreign_keys: Sequence[str] = ()
 
 
 class LayerHealth(StrEnum):

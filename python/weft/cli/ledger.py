@@ -181,6 +181,11 @@ def _pending_table(lines: list[Any]) -> Table:
 @_place_options
 @click.option("--cluster", metavar="ID", help="The cluster's id or an id prefix, if the layers hold several clusters.")
 @click.option(
+    "--publisher",
+    metavar="KEY",
+    help="The public key of a lost secret, from the coordinator's error. Its log continues under the new secret.",
+)
+@click.option(
     "--list", "only_lists", is_flag=True, help="List the clusters whose logs are in the layers, and change nothing."
 )
 @click.option(

@@ -346,7 +346,7 @@ def _start_watchers(settings: CoordinatorSettings, coordinator: Coordinator, log
 def _offline_work(flags: argparse.Namespace, ledger: OfflineLedger) -> Coroutine[None, None, None] | None:
     """The offline work that the arguments ask for instead of serving, or None."""
     if flags.rebuild_from is not None:
-        return ledger.rebuild(flags.rebuild_from, flags.cluster, forced=flags.force)
+        return ledger.rebuild(flags.rebuild_from, flags.cluster, forced=flags.force, publisher=flags.publisher)
     if flags.list_logs is not None:
         return ledger.list_logs(flags.list_logs)
     if flags.list_branches:
@@ -376,6 +376,7 @@ def _parser() -> argparse.ArgumentParser:
         help="rebuild the journal and snapshots from layers or the journal, and exit",
     )
     parser.add_argument("--cluster", metavar="ID", help="the cluster whose log to rebuild, if the layers hold several")
+    parser.add_argument("--publisher", metavar="KEY", help="rebuild the log of a lost secret with this public key")
     parser.add_argument("--force", action="store_true", help="rebuild even if acknowledged batches are missing")
     parser.add_argument(
         "--list-logs", metavar="SOURCE", help="list the clusters whose logs are in the layers, and exit"

@@ -73,7 +73,11 @@ def unwrap(sealed: bytes, public_keys: Container[PublicKey], cluster_id: Cluster
     if zero != bytes(3) or len(sealed) != OVERHEAD_BYTES + payload_bytes or not 1 <= kind <= len(Kind):
         raise BlobForeign("the blob is an envelope of an unknown format", reason="format")
     if publisher not in public_keys:
-        raise BlobForeign(f"the blob was published by {publisher.hex()}, which is not this cluster", reason="key")
+        raise BlobForeign(
+            f"the blob was published by {publisher.hex()}, which is not this cluster",
+            reason="key",
+            publisher=publisher.hex(),
+        )
     try:
         verify(PublicKey(publisher), Domain.PUBLISHER, sealed[:-SIGNATURE_BYTES], sealed[-SIGNATURE_BYTES:])
     except BadSignature as error:

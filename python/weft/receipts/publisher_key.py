@@ -37,3 +37,13 @@ class PublisherKey(SigningKey):
     def __contains__(self, public: object) -> bool:
         """Whether the cluster has had this key. The first is recognized by its namespace, even without a keyring."""
         return public in self._known or (isinstance(public, bytes) and derive_namespace(public) == self.namespace)
+
+
+class LostPublisherKey(PublisherKey):
+    """The key of a secret that is lost. It recognizes that secret's blobs, and cannot sign."""
+
+    __slots__ = ()
+
+    def __init__(self, public: PublicKey) -> None:
+        self.domain, self.public, self.is_rotated = Domain.PUBLISHER, public, False
+        self._known, self.namespace = {public}, derive_namespace(public)

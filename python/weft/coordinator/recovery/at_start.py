@@ -12,7 +12,8 @@ then stops with the reason. What if the layers hold several logs? It stops and l
 decides, with `weft ledger rebuild` or `weft ledger begin`.
 
 What if the secret was on the lost disk as well? Then the cluster's own blobs look like those of another publisher, so
-any blob of another publisher stops the start. If WEFT_SECRET is set, such blobs belong to other clusters.
+any blob of another publisher stops the start. If WEFT_SECRET is set, such blobs belong to other clusters. An operator
+can name the lost secret's public key, and continue its log under the new secret.
 
 Known weakness: a journal in a file belongs to one machine. If two machines are started one after the other with the
 same secret and layers, both continue the same log, and only Celestia stops one of them. Stop the first one before
@@ -30,7 +31,7 @@ from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.availability.log_comparison import LogComparison, spell_differing
 from weft.config import SECRET_FILE, CoordinatorSettings
 from weft.coordinator.recovery.catch_up import PrunedBetween, catch_up
-from weft.coordinator.recovery.offline_commands import choose_log
+from weft.coordinator.recovery.offline_commands import advise_lost_secret, choose_log
 from weft.coordinator.recovery.rebuild import Restored, restore_from_layers, throttled, throttled_progress
 from weft.coordinator.recovery.replaced_journal import finish_exchange_if_any
 from weft.core.snapshot import describe
@@ -93,7 +94,7 @@ async def recover_log(
             raise JournalFailed(
                 f"there is no local log, and {names} hold {survey.foreign_count} blobs signed with a different secret "
                 "than the one in the data directory. If this machine lost its disk, set WEFT_SECRET to the cluster's "
-                f"current secret and restart; {_DECIDE}",
+                f"current secret and restart; {_DECIDE}. {advise_lost_secret(survey)}",
                 path=settings.journal.shown,
             )
         return

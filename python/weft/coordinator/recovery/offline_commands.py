@@ -6,10 +6,12 @@ An operator decides on each of these. What a coordinator restores by itself is i
 import os
 import socket
 import sys
+import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from pathlib import Path
 
-from weft.availability.catalogue import FoundLog, Looked, survey_layers
+from weft.availability.catalogue import FoundLog, Looked, Survey, survey_layers
 from weft.availability.layer import Layer
 from weft.availability.layers import MemoryLayer
 from weft.availability.layers_from_settings import choose_layers, open_layers
@@ -43,7 +45,8 @@ from weft.model.availability import Role
 from weft.model.digest_encoding import Digest, canonical_bytes
 from weft.model.errors import InvalidField, JournalFailed, JournalLocked, Misconfigured
 from weft.model.ids import ClusterId, Position
-from weft.receipts.publisher_key import PublisherKey
+from weft.receipts.publisher_key import LostPublisherKey, PublisherKey
+from weft.receipts.signing_keys import parse_public_key
 from weft.runtime.closing import closing
 from weft.runtime.interfaces import Clock, Random
 from weft.telemetry import Log, Metrics
@@ -71,6 +74,14 @@ def choose_log(logs: Sequence[FoundLog], wanted: str | None) -> ClusterId | None
     return logs[0].cluster_id if logs else None
 
 
+def advise_lost_secret(survey: Survey) -> str:
+    """How to continue a log that another secret has signed. Anyone can post one, so only an operator may decide."""
+    commands = ", or ".join(f"weft ledger rebuild --publisher {key}" for key in survey.foreign_keys)
+    return (
+        f"If the secret is lost, and you trust that those blobs are this cluster's, run: {commands}" if commands else ""
+    )
+
+
 class OfflineLedger:
     """The log of a coordinator that does not run, found by its settings. Prints what it does on stdout."""
 
@@ -87,16 +98,28 @@ class OfflineLedger:
         self._folder = snapshots
         self._key = PublisherKey(settings.keyring)
 
-    async def rebuild(self, source: str, wanted: str | None, *, forced: bool) -> None:
-        """Rebuild the log on disk from layers or from the journal. If it raises `WeftError`, nothing has changed."""
+    async def rebuild(self, source: str, wanted: str | None, *, forced: bool, publisher: str | None = None) -> None:
+        """Rebuild the log on disk from layers or from the journal. If it raises `WeftError`, nothing has changed.
+
+        `publisher` is the public key of a lost secret, whose log to read in place of this secret's.
+        """
+        public = None if publisher is None else parse_public_key(publisher)
+        if publisher is not None and (public is None or source == JOURNAL):
+            raise InvalidField(
+                "--publisher needs the 64 hex digits that the coordinator printed, and layers as the source",
+                field="publisher",
+            )
+        key = self._key if public is None else LostPublisherKey(public)
         snapshots = self._snapshots()
         with self._show_progress() as (report, looked):
             if source == JOURNAL:
                 restored = await self._rebuild_from_journal(snapshots, report, forced=forced)
             else:
-                restored = await self._rebuild_from_layers(source, wanted, (report, looked), forced=forced)
+                restored = await self._rebuild_from_layers(source, wanted, key, (report, looked), forced=forced)
         _say(f"rebuilt up to position {restored.position}, {restored.events} events")
         _say(f"state digest {restored.state_digest.hex()}")
+        if public is not None:
+            _say("the log continues under this machine's secret; back that up, and join the nodes with it again")
         for doubt in restored.doubts:
             _say(f"warning: {doubt}")
         if restored.aside:
@@ -231,15 +254,18 @@ class OfflineLedger:
                     raise
         return await salvage_journal(directory, snapshots, keyring, report, forced=forced)
 
-    async def _rebuild_from_layers(self, source: str, wanted: str | None, shown: _Shown, *, forced: bool) -> Restored:
+    async def _rebuild_from_layers(
+        self, source: str, wanted: str | None, key: PublisherKey, shown: _Shown, *, forced: bool
+    ) -> Restored:
         report, looked = shown
-        async with self._open_layers() as opened:
+        async with self._open_layers(key) as opened:
             layers = choose_layers(opened, source)
-            survey = await survey_layers(layers, self._key.public, looked)
-            if not survey.logs and survey.foreign_count and self._settings.is_secret_kept:
+            survey = await survey_layers(layers, key.public, looked)
+            if not survey.logs and survey.foreign_count and self._settings.is_secret_kept and key is self._key:
                 raise JournalFailed(
                     f"the layers hold {survey.foreign_count} blobs, none of them signed with the secret in "
-                    f"{self._settings.data_dir}; set WEFT_SECRET to the cluster's current secret"
+                    f"{self._settings.data_dir}; set WEFT_SECRET to the cluster's current secret. "
+                    + advise_lost_secret(survey)
                 )
             cluster_id = choose_log(survey.logs, wanted)
             end = next((log.last for log in survey.logs if log.cluster_id == cluster_id), Position(0))
@@ -248,7 +274,7 @@ class OfflineLedger:
                 self._settings.journal,
                 self._settings.data_dir,
                 self._snapshots(),
-                self._key,
+                key,
                 with_end(report, end),
                 cluster_id=cluster_id,
                 forced=forced,
@@ -285,14 +311,16 @@ class OfflineLedger:
         return self._folder
 
     @asynccontextmanager
-    async def _open_layers(self) -> AsyncIterator[Mapping[Role, Layer]]:
-        settings = read_layer_settings(self._env)
-        layers = open_layers(settings, self._clock, self._random, self._key, self._settings.data_dir)
-        try:
-            yield layers
-        finally:
+    async def _open_layers(self, key: PublisherKey | None = None) -> AsyncIterator[Mapping[Role, Layer]]:
+        settings, key, directory = read_layer_settings(self._env), key or self._key, self._settings.data_dir
+        async with AsyncExitStack() as stack:
+            if key is not self._key:
+                # This disk's archive is only for its own secret's blobs.
+                directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="archive-", dir=directory)))
+            layers = open_layers(settings, self._clock, self._random, key, directory)
             for layer in layers.values():
-                await layer.close()
+                stack.push_async_callback(layer.close)
+            yield layers
 
 
 def _say(line: str) -> None:

@@ -41,6 +41,7 @@ class Height(NamedTuple):
     found: Sequence[Found]
     damaged: Sequence[Commitment]
     foreign_count: int
+    foreign_keys: Sequence[str] = ()
 
 
 class Chain:
@@ -161,15 +162,17 @@ class Chain:
     def _sort(self, height: int, blobs: Sequence[ChainBlob]) -> Height:
         """Select this cluster's blobs. One that names its publisher without a valid signature is ignored."""
         found: list[Found] = []
+        keys: list[str] = []
         for one in blobs:
             if one.mark is None:
                 continue
             try:
                 blob = self._publisher.inner(one.data)
-            except BlobForeign:
+            except BlobForeign as error:
+                keys += [str(key)] if (key := error.facts.get("publisher")) else []
                 continue
             found.append(Found(Place(height, one.ordinal, commit_to(blob), one.mark), blob))
-        return Height(height, found, (), len(blobs) - len(found))
+        return Height(height, found, (), len(blobs) - len(found), keys)
 
 
 def failure(error: CallFailed, place: Place | None = None) -> LayerFailed:

@@ -362,23 +362,24 @@ class CelestiaLayer:
         last = min(head, height + CELESTIA_SCAN_HEIGHTS_MAX - 1)
         kept: list[Kept] = []
         damaged: list[Commitment] = []
-        foreign_count = 0
+        foreign_count, keys = 0, list[str]()
         async for read in self._chain.walk(height, last, deadline, completes=completes):
             if read.height > height or ordinal == 0:
                 foreign_count += read.foreign_count
+                keys += read.foreign_keys
                 damaged += read.damaged
             for found in read.found:
                 if read.height == height and found.place.ordinal < ordinal:
                     continue
                 if len(kept) == count_max:
-                    return Scan(kept, _spell(read.height, found.place.ordinal), False, damaged, foreign_count)
+                    return Scan(kept, _spell(read.height, found.place.ordinal), False, damaged, foreign_count, keys)
                 kept.append(Kept(found.place.commitment, read.height, found.blob))
             is_request_over = (read.height - height + 1) % CELESTIA_HEIGHTS_AT_ONCE == 0
             if is_request_over and read.height < last and deadline.left_ms < self._timeout_ms / 2:
                 # After a timeout, the reader of a slow node would begin at the same height again and again.
-                return Scan(kept, _spell(read.height + 1, 0), False, damaged, foreign_count)
+                return Scan(kept, _spell(read.height + 1, 0), False, damaged, foreign_count, keys)
         after = _spell(last + 1, 0) if last >= height else _spell(height, ordinal)
-        return Scan(kept, after, last >= head, damaged, foreign_count)
+        return Scan(kept, after, last >= head, damaged, foreign_count, keys)
 
 
 class ChainOnly(WrappedLayer):
