@@ -25,16 +25,19 @@ from weft.agent.objects.worker import ObjectWorker
 from weft.agent.pool_report import PoolReport
 from weft.agent.rtt_probe import RttProbe
 from weft.agent.rtt_schedule import Measured
+from weft.api.endpoints import EndpointList
 from weft.api.fields import copy_fields
 from weft.api.heartbeat import (
     BEAT_WAIT_MS,
     PEERS_REPORTED_MAX,
+    PEERS_VERSION,
     BeatBody,
     BeatReply,
     ExtentReport,
     ExtentSource,
     Lending,
     Observations,
+    PeerChanges,
     PeerReport,
     TargetExtent,
     UnreachablePeer,
@@ -135,6 +138,7 @@ class HeartbeatSender:
         self._clock = clock
         self._endpoints_version: int | None = None
         self._directory = Directory()
+        self._peers_version, self._known_peers = 0, EndpointList(cluster_name="", endpoints={})
         self._next_wait_ms = BEAT_WAIT_MS
 
     async def beat(self, wait_ms: int | None = None) -> BeatReply | None:
@@ -180,6 +184,9 @@ class HeartbeatSender:
             # A cancelled heartbeat must be finished before the next is sent, or two would race for the same connection.
             await asyncio.wait((asked,))
         self._reported_changes = offer_changes
+        if reply.peers is not None:
+            # First, because the reply's tasks copy from these peers.
+            self._apply_peers(reply.peers)
         if draining:
             self.draining_acknowledged.set()
         if self._object_worker is not None and task_report is not None:
@@ -240,12 +247,25 @@ class HeartbeatSender:
         self._next_wait_ms = max(BEAT_WAIT_MS, reply.next_wait_ms)
         if self._holdings.aim(Generation(reply.generation), wanted):
             self._reservation_worker.wake()
-        if reply.endpoints_version != self._endpoints_version:
-            listed = await self._runner.ask(self._directory.refresh(self._coordinator))
-            self._rtt_probe.learn(addresses(listed, without=self._node_id))
-            self._memory.learn(endpoint_records(listed.endpoints))
+        if reply.peers is None and reply.endpoints_version != self._endpoints_version:
+            self._peers_version = 0
+            self._learn(listed := await self._runner.ask(self._directory.refresh(self._coordinator)))
             # A follower may have answered with an older list. Then the next heartbeat asks again.
             self._endpoints_version = listed.version or reply.endpoints_version
+
+    def _apply_peers(self, changes: PeerChanges) -> None:
+        """Follow the few endpoints that the coordinator of a large cluster sends, instead of fetching all."""
+        if changes.version == self._peers_version:
+            return
+        kept = {} if changes.is_complete else self._known_peers.endpoints
+        endpoints = {name: one for name, one in kept.items() if name not in changes.removed} | changes.endpoints
+        self._known_peers = structs.replace(self._known_peers, endpoints=endpoints)
+        self._peers_version, self._endpoints_version = changes.version, None
+        self._learn(self._known_peers)
+
+    def _learn(self, listed: EndpointList) -> None:
+        self._rtt_probe.learn(addresses(listed, without=self._node_id))
+        self._memory.learn(endpoint_records(listed.endpoints))
 
     def _extents(self) -> list[ExtentReport]:
         torn = {} if "torn" in self._unknown_fields else self._memory.torn_extents()
@@ -276,7 +296,9 @@ class HeartbeatSender:
                 extents=self._extents(),
                 peers=(peers := self._peers()),
                 unreachable=self._unreachable(),
-                counters=dict(self._memory.counters()) | structs.asdict(self._lending) | {HOLDS_ARRAYS: 1},
+                counters=dict(self._memory.counters())
+                | structs.asdict(self._lending)
+                | {HOLDS_ARRAYS: 1, PEERS_VERSION: self._peers_version},
                 stats=self._stats(peers),
                 caches=None if "caches" in self._unknown_fields else self._caches,
                 store=self._object_worker.report(task_report)

@@ -5,6 +5,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
+from weft.api.endpoints import EndpointInfo
 from weft.api.engine_nodes import PoolBody, PoolIdText
 from weft.api.fields import (
     Count,
@@ -29,6 +30,10 @@ BEAT_WAIT_MS: Final = 3_000
 three seconds. In a large cluster the coordinator asks for longer waits."""
 PEERS_REPORTED_MAX: Final = 16
 """Peers in one heartbeat. With all of them, reports would grow with the square of the nodes."""
+ALL_ENDPOINTS_MAX: Final = 64
+"""Up to this many endpoints, every node follows all of them. The cost of that grows with the square of the nodes."""
+PEERS_VERSION: Final = "peers_version"
+"""The counter with the version of a node's `PeerChanges`, or 0. Nodes of earlier versions omit it, and get none."""
 TRANSPORTS_MAX: Final = 8
 """Transports in one report: twice the number that exist, to accept nodes of later versions."""
 REPORT_COUNT_MAX: Final = 16_384
@@ -250,6 +255,15 @@ class StoreTarget(msgspec.Struct, frozen=True, kw_only=True):
     checks: list[str] = []
 
 
+class PeerChanges(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The endpoints that a node needs: all of them if `is_complete`, or else the changes since its own version."""
+
+    version: int
+    is_complete: bool = False
+    endpoints: dict[str, EndpointInfo] = {}
+    removed: list[str] = []
+
+
 class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     """The complete target of the node: it releases every extent that is not listed.
 
@@ -258,7 +272,8 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     in a large cluster, to limit the number of heartbeats per second. `moving` is how many of a leaving node's extents
     are still being moved to others. `drop_caches` are the ids of reported caches that the node is to remove.
     `shrink_caches` has the most bytes that the node may keep of each cache whose size was lowered. When
-    `keyring_version` changes, the node reports its keyring again.
+    `keyring_version` changes, the node reports its keyring again. In a large cluster, `peers` replaces the list of all
+    endpoints.
     """
 
     generation: int
@@ -274,6 +289,7 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     drop_caches: list[int] = []
     shrink_caches: dict[int, int] = {}
     keyring_version: str = ""
+    peers: PeerChanges | None = None
 
 
 HEARTBEAT: Final[tuple[Route, ...]] = (

@@ -1,10 +1,11 @@
 """What regions, objects and members of one cluster share: the coordinator, the secret and an endpoint."""
 
+import contextlib
 import os
 import socket
 import threading
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol, TypeVar
 
 from weft import config
@@ -20,6 +21,7 @@ from weft.coordinator_client.system_clock import SyncSystemClock, system_chance
 from weft.dataplane.connector import Connector
 from weft.dataplane.endpoint import Endpoint
 from weft.dataplane.transport_selection import RegisteredEndpoint
+from weft.model.errors import BadArgument, EndpointNotFound, InvalidField, NodeNotFound
 from weft.runtime.closing import Closeable
 
 T = TypeVar("T")
@@ -129,6 +131,14 @@ class Session(Closeable):
         """The version of those records, which is 0 if the coordinator names none, and the records."""
         listed = self.ask(self._directory.refresh(self.coordinator))
         return listed.version, prefer_loopback(endpoint_records(listed.endpoints))
+
+    def endpoint_records_of(self, names: Iterable[str]) -> dict[str, RegisteredEndpoint]:
+        """The records of those of these nodes that have one, with a request for each."""
+        found = {}
+        for name in names:
+            with contextlib.suppress(NodeNotFound, EndpointNotFound, InvalidField, BadArgument):
+                found[name] = self.ask(self.coordinator.endpoint(name))
+        return prefer_loopback(endpoint_records(found))
 
     def _client_endpoint(self) -> tuple[Endpoint, Connector]:
         with self._endpoint_lock:

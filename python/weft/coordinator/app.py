@@ -44,6 +44,7 @@ from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
 from weft.coordinator.liveness.leases import Leases
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.page_heat import PageHeat
+from weft.coordinator.liveness.peer_lists import PeerLists
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.liveness.replay_guard import ReplayGuard
@@ -168,6 +169,7 @@ class Coordinator:
         self._faults = Faults(clock)
         self._observations = NodeObservations()
         self._distances = Distances()
+        self._peer_lists = PeerLists()
         self._totals = Totals()
         self._jobs = Jobs(clock)
         self._observations.on_pools(self._jobs.settle)
@@ -380,6 +382,7 @@ class Coordinator:
         self._faults.initialize(state)
         self._extents.initialize(state)
         self._endpoints.initialize(state)
+        self._peer_lists.initialize(self._endpoints.encoded)
         self._leases.renew_all(state.attachments.keys())
         self._listen()
         # The writer and the election change the state. After an unexpected exception it may differ from the log, so
@@ -420,6 +423,7 @@ class Coordinator:
             self._distances.on_merged,
             self._reachability.on_merged,
             self._endpoints.on_merged,
+            self._peer_lists.on_merged,
             self.object_repair.on_merged,
             self.sweep.on_merged,
             self._observations.on_merged,
@@ -586,6 +590,7 @@ class Coordinator:
                 reachability,
                 caches,
                 self._heat,
+                self._peer_lists,
                 self.rotation,
                 self.metrics,
             ),

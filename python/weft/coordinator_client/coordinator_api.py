@@ -146,6 +146,10 @@ class CoordinatorApi:
         query: dict[str, str | int] = {} if since is None else {"since": since.version, "source": since.source}
         return self._ask("list_endpoints", EndpointList, patience_s, query=query)
 
+    def endpoint(self, node_id: str) -> Flow[EndpointInfo]:
+        """The endpoint record of one node. Raises NodeNotFound or EndpointNotFound."""
+        return self._ask("show_endpoint", EndpointInfo, None, node_id)
+
     def join_range(self, body: JoinRangeBody, patience_s: float | None = None) -> Flow[RangeInfo]:
         """Append a pager to its range. Raises RouteNotFound if the coordinator's version has no ranges."""
         return self._ask("join_range", RangeInfo, patience_s, body=body)

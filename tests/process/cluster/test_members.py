@@ -120,3 +120,16 @@ def test_removed_member_registers_again(founded: weft.Cluster) -> None:
         founded.ask(founded.coordinator.leave("a"))
         wait_until(lambda: "a" in founded.endpoints().endpoints)
         assert b.peer("a").name == "a"
+
+
+def test_member_of_a_large_cluster_follows_only_its_peers(
+    founded: weft.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weft.client.transfers.member.ALL_ENDPOINTS_MAX", 0)
+    with founded.join("a") as first, founded.join("b") as second, founded.join("stranger"):
+        monkeypatch.setattr(Directory, "refresh", lambda *_: pytest.fail("all endpoints were fetched"))
+        assert (second.peer("a").name, first.accept(timeout=10).name) == ("a", "b")
+        assert [report.name for report in first.transports()] == ["b"]
+        with pytest.raises(EndpointNotFound):
+            first.peer("nobody")
+        assert not first._transports.knows("stranger")

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from typing import Final
 
 from weft import config
-from weft.api.heartbeat import BEAT_WAIT_MS, PEERS_REPORTED_MAX, BeatBody, Observations, PeerReport
+from weft.api.heartbeat import ALL_ENDPOINTS_MAX, BEAT_WAIT_MS, PEERS_REPORTED_MAX, BeatBody, Observations, PeerReport
 from weft.api.nodes import NodeBody
 from weft.client.announced_address import choose_addresses, find_host
 from weft.client.security import rdma_choice
@@ -59,6 +59,8 @@ _PAUSE_FIRST_S: Final = 0.1
 _PAUSE_LONGEST_S: Final = 5.0
 # How long `close` waits for a busy thread. Both are daemons and may outlive it.
 _STOP_S: Final = 1.0
+# A member of a large cluster asks for up to this many records one by one. With more peers, it follows all changes.
+_FOLLOWED_MAX: Final = 8
 
 
 class Member(Closeable):
@@ -90,6 +92,10 @@ class Member(Closeable):
         self._generation = 0
         self._next_wait_ms = BEAT_WAIT_MS
         self._endpoints_version: int | None = None
+        self._peer_names = {self.name}
+        """The nodes that this member has dealt with. In a large cluster, it follows only their records."""
+        self._is_large = False
+        self._refreshing = threading.Lock()
         self._stopped = threading.Event()
         self._news = threading.Event()
         self._threads = [
@@ -120,6 +126,7 @@ class Member(Closeable):
         ...     member.peer("prefill").name
         'prefill'
         """
+        self._note_peer(name)
         if not self._transports.knows(name):
             self._refresh_records()
         return self._transports.peer(name, timeout_ms=timeout_in_ms(timeout, timeout_ms))
@@ -140,7 +147,14 @@ class Member(Closeable):
         ...     prefill.accept(timeout=10).name
         'decode'
         """
-        return self._transports.accept(required_timeout_in_ms(timeout, timeout_ms))
+        peer = self._transports.accept(required_timeout_in_ms(timeout, timeout_ms))
+        if peer is not None:
+            self._note_peer(peer.name)
+            if self._is_large and not self._transports.knows(peer.name):
+                self._endpoints_version = None  # If this request fails, the next heartbeat repeats it.
+                with contextlib.suppress(WeftError):
+                    self._refresh_records()
+        return peer
 
     def transports(self) -> list[TransportReport]:
         """Report each peer's transport, its byte counts, and why faster transports were ruled out.
@@ -244,10 +258,19 @@ class Member(Closeable):
         if (self._host, self._rdma) != self._published:
             self._register_endpoint()
 
+    def _note_peer(self, name: str) -> None:
+        if len(self._peer_names) <= _FOLLOWED_MAX:
+            self._peer_names.add(name)
+
     def _refresh_records(self) -> int:
-        """Fetch the current endpoint records, and return their version."""
-        version, records = self._session.versioned_endpoint_records()
-        self._transports.learn(records)
+        """Fetch the current endpoint records, and return their version, or 0 if it is not known."""
+        with self._refreshing:
+            if self._is_large and len(names := self._peer_names.copy()) <= _FOLLOWED_MAX:
+                version, records = 0, self._session.endpoint_records_of(names)
+            else:
+                version, records = self._session.versioned_endpoint_records()
+                self._is_large = len(records) > ALL_ENDPOINTS_MAX
+            self._transports.learn(records)
         self._news.set()
         return version
 

@@ -43,6 +43,11 @@ class EndpointHandlers:
         self._all = msgspec.Raw(b"{}")
         self._all_version = Generation(-1)
 
+    @property
+    def encoded(self) -> Mapping[NodeId, msgspec.Raw]:
+        """The JSON of every endpoint. After `initialize`, it changes in place."""
+        return self._known
+
     def initialize(self, state: State) -> None:
         """Start from the replayed state."""
         self._since = state.marks.endpoints_generation

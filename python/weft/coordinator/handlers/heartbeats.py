@@ -1,8 +1,11 @@
 """POST /nodes/{node_id}/beat: takes in what a node reports, and answers with what the node should hold."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
-from weft.api.heartbeat import BeatBody, BeatReply, ExtentSource, StoreTarget, TargetExtent
+from msgspec.structs import replace
+
+from weft.api.heartbeat import PEERS_VERSION, BeatBody, BeatReply, ExtentSource, StoreTarget, TargetExtent
 from weft.api.nodes import body_to_stats
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers, outcome_of
@@ -10,6 +13,7 @@ from weft.coordinator.handlers.secret import SecretHandlers
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.page_heat import PageHeat
+from weft.coordinator.liveness.peer_lists import PeerLists
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.extent_replicas import Extents
@@ -45,6 +49,7 @@ class HeartbeatHandlers:
     _reachability: Reachability
     _caches: CacheHandlers
     _heat: PageHeat
+    _peer_lists: PeerLists
     _rotation: SecretHandlers
     metrics: Metrics
 
@@ -89,10 +94,20 @@ class HeartbeatHandlers:
         else:
             await self._repair.receive(node_id, report.incarnation, seen.store)
             wait_ms = 0 if self._repair.has_news(node_id, seen.store) else wait_ms
+        # In a large cluster, a changed endpoint is no reason to answer at once: nodes that come and go would keep all
+        # heartbeats from waiting.
         await self._beats.wait_for_news(
-            node_id, report.incarnation, Generation(body.generation), wait_ms, call.caller_left
+            node_id,
+            report.incarnation,
+            Generation(body.generation),
+            wait_ms,
+            call.caller_left,
+            ignores_endpoints=self._peer_lists.is_large and PEERS_VERSION in seen.counters,
         )
-        return self._reply(node_id, self._repair.target(node_id) if seen.store is not None else None, lacks_pools)
+        reply = self._reply(node_id, self._repair.target(node_id) if seen.store is not None else None, lacks_pools)
+        if self._peer_lists.is_large and (known := seen.counters.get(PEERS_VERSION)) is not None:
+            return replace(reply, peers=self._peer_lists.changes(node_id, known, _sources(reply)))
+        return reply
 
     def _to_report(self, body: BeatBody) -> LenderReport:
         """The extents that the body reports. A generation that this term did not give out counts as 0."""
@@ -179,3 +194,11 @@ class HeartbeatHandlers:
             (one.node_id, spell_incarnation(one.incarnation)) for one in held.extent.replicas if torn[one] == mark
         ]
         return ExtentSource(fill=held.copy.is_filling, torn=mark, replicas=replicas)
+
+
+def _sources(reply: BeatReply) -> Iterator[str]:
+    """The nodes from which a target has the node copy extents or objects."""
+    for extent in reply.extents:
+        yield from (name for name, _ in (extent.copy_from.replicas if extent.copy_from else ()))
+    for copy in reply.store.copies if reply.store else ():
+        yield from copy.sources

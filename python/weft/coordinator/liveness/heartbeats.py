@@ -294,8 +294,12 @@ class Heartbeats:
         generation: Generation,
         wait_ms: int,
         caller_left: Callable[[], Awaitable[None]],
+        *,
+        ignores_endpoints: bool = False,
     ) -> None:
         """Return when the node should hold another generation than this, or after `wait_ms`.
+
+        With `ignores_endpoints`, a generation that has grown only through changed endpoints is no news.
 
         What if the node is marked offline while its heartbeat waits, by a command from before the heartbeat? A node
         that gets an answer is alive, so it is marked online again before the answer.
@@ -303,7 +307,10 @@ class Heartbeats:
         Raises `NodeNotFound` or `IncarnationRetired` if the node was removed or restarted in the meantime.
         """
         writer = self._writer
-        if wait_ms > 0 and not self._draining and target_generation(writer.state, node_id) == generation:
+        oldest = newest = target_generation(writer.state, node_id)
+        if ignores_endpoints and (node := writer.state.nodes.get(node_id)) is not None:
+            oldest = max(node.generation, writer.state.generations.first)
+        if wait_ms > 0 and not self._draining and oldest <= generation <= newest:
             ended = await self._wait(node_id, wait_ms, caller_left)
             if ended is Ended.LEFT:
                 self._check_incarnation(node_id, incarnation)

@@ -70,7 +70,7 @@ class Reachability:
             if not failures:
                 del self._failures[node_id]
         if self._untried:
-            tried = [one for one in self._untried if one in reached or one in failures]
+            tried = self._untried.keys() & {*map(NodeId, reached), *failures}
             for one in tried:
                 del self._untried[one]
             if tried:
