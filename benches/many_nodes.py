@@ -78,7 +78,7 @@ class Connection:
                 TRAFFIC.moved_bytes += len(request) + len(head) + len(content)
                 TRAFFIC.idle_beats += 0 < 0.9 * wait_ms < 1_000 * (time.monotonic() - sent_s)
                 if (status := int(head[9:12])) not in (503, 504):
-                    assert status < 300, (path, content)
+                    assert status < 300 or b"NODE_EXISTS" in content, (path, content)
                     return content
             except (OSError, asyncio.IncompleteReadError):
                 self.close()

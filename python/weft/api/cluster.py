@@ -250,8 +250,16 @@ def member_to_body(
 
 def peer_to_body(peer: PeerReport) -> PeerInfo:
     """Convert a peer report to the cluster API's JSON."""
-    same = msgspec.convert(peer, PeerInfo, from_attributes=True)
-    return msgspec.structs.replace(same, node_id=spell_node_id(NodeId(peer.node_id)))
+    # Field by field, because this runs 16 times for each heartbeat.
+    return PeerInfo(
+        node_id=spell_node_id(NodeId(peer.node_id)),
+        transport=peer.transport,
+        tls=peer.tls,
+        rtt_us=peer.rtt_us,
+        tier=peer.tier,
+        moved_bytes=peer.moved_bytes,
+        reasons=peer.reasons,
+    )
 
 
 def parse_address(text: str) -> int:

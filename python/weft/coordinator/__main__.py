@@ -81,6 +81,9 @@ SNAPSHOTS = "snapshots"
 _SWITCH_S: Final = 0.001
 """How long the event loop may hold the interpreter lock while the journal's thread wants it: a whole batch waits for
 that thread. Python's default of five milliseconds is forty times what a good disk takes for a sync."""
+_GC_OBJECTS: Final = 20_000
+"""New objects between two garbage collections. With Python's default of 700, every waiting heartbeat reaches the oldest
+generation, and a coordinator of thousands of nodes spends much of its time in full collections."""
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -154,6 +157,7 @@ async def _serve(
     # The replayed state lives as long as the process, so the garbage collector need not scan it again and again.
     gc.collect()
     gc.freeze()
+    gc.set_threshold(_GC_OBJECTS)
     watchers = _start_watchers(settings, coordinator, log)
     keyring = KeyringTask(coordinator, settings, machine_key, os.environ, log)
     watchers.append(start_background("reporting the keyring", keyring.run))

@@ -59,8 +59,9 @@ class PeerLists:
         names = (*(name for _, name in successors), *map(NodeId, sources))
         records = {name: self._encoded[name] for name in names if name in self._encoded}
         before = self._sent.get(node_id, {}).get(known)
-        version = known if records == before else _version_of(records)
-        if version == known:
+        if records == before:
+            return PeerChanges(version=known)
+        if (version := _version_of(records)) == known:
             before = records
         self._sent[node_id] = {version: records} | ({} if before is None else {known: before})
         changed = {name: record for name, record in records.items() if before is None or before.get(name) != record}
