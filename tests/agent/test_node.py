@@ -1,10 +1,12 @@
 """A node against the real coordinator: joining, holding extents, reconnecting and leaving."""
 
 import asyncio
+import math
 import random
 import time
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -149,6 +151,29 @@ async def test_peers_measure_distance_to_new_node(local: LocalCluster) -> None:
     await until(lambda: ("127.0.0.1", b.memory.port) in a.memory.measured)
     await until(lambda: ("127.0.0.1", a.memory.port) in b.memory.measured)
     assert ("127.0.0.1", a.memory.port) not in a.memory.measured
+
+
+async def test_node_of_a_large_cluster_knows_its_successor_and_its_sources(
+    local: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weft.coordinator.liveness.peer_lists.ALL_ENDPOINTS_MAX", 0)
+    monkeypatch.setattr("weft.coordinator.liveness.peer_lists.PEERS_REPORTED_MAX", 1)
+    monkeypatch.setattr("weft.agent.heartbeats.Directory.refresh", lambda *_: pytest.fail("all endpoints were fetched"))
+    known: dict[FakeMemory, set[str]] = {}
+    monkeypatch.setattr(FakeMemory, "learn", lambda memory, records: known.update({memory: set(records)}))
+    # The ring is c, b, a, and only a and c have room for the region.
+    nodes = {name: await local.start(name, lend_mib=size) for name, size in (("a", 128), ("b", 0), ("c", 64))}
+    await until(lambda: [known.get(node.memory) for node in nodes.values()] == [{*"ac"}, {*"ba"}, {*"cb"}])
+
+    await local.ask(local.questions.plan_region("scratch", 2 * MIB, 1))
+    assert (await local.ask(local.questions.region("scratch", wait_ms=5_000))).state == "ready"
+    monkeypatch.setattr(
+        FakeMemory, "fill_copy", AsyncMock(side_effect=lambda *_: filled.append(known[nodes["c"].memory]))
+    )
+    filled: list[set[str]] = []
+    await local.ask(perform(ApiCall(operation="drain_node", reply=dict, path={"node_id": "a"}, body={}), math.inf))
+    await until(lambda: bool(filled))
+    assert filled[0] == {*"abc"}
 
 
 async def test_slow_peer_is_logged(local: LocalCluster) -> None:
