@@ -1,5 +1,6 @@
 //! Calls that fetch pages themselves, so that a program gets an error where a touch would raise SIGBUS.
 
+mod closing;
 pub(crate) mod idle_channels;
 pub(crate) mod pager;
 pub(crate) mod prefetch;

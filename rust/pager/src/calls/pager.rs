@@ -1,25 +1,22 @@
-//! The window and the threads that serve it: creation, public calls, closing.
+//! The window and the threads that serve it: creation, and public calls.
 
 use std::io;
-use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use rangemap::RangeSet;
 use weft_page_io::duplex::Network;
 use weft_page_io::page_source::{PAGE, PageSink, PageSource};
 use weft_page_io::spawn;
 use weft_page_removal::{EvictionMethod, span_at};
 use weft_paging::PAGE_BYTES;
-use weft_paging::directory::{Owner, PageDirectory};
+use weft_paging::directory::PageDirectory;
 use weft_paging::residency::blocks_of;
 use weft_paging::sharing::Mode;
 use weft_paging::statistics::Snapshot;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
-use weft_sys::lost_memory::EmptyFile;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::protection::redirect_libraries;
 use weft_sys::reserved_addresses::Reservation;
@@ -41,9 +38,6 @@ use crate::sharing::shared_range::SharedRange;
 use crate::sharing::terms::terms_of;
 use crate::window::backend::Backend;
 use crate::window::window_state::{Origin, WindowState};
-
-/// How long `Drop` waits for the threads to end: longer than it takes to give a fault up. `close` may allow more.
-const DROP_DEADLINE: Duration = Duration::from_secs(10);
 
 /// How often [`Pager::forget`] tries to reclaim a page.
 const RECLAIM_TRIES: u32 = 4;
@@ -89,14 +83,14 @@ pub struct Pager {
     /// Keeps the window's addresses free in forked children.
     _reservation: Reservation,
     /// Serves faults in the threads that touch pages, if wanted.
-    inline_faults: Mutex<Option<InlineFaults>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    pub(super) inline_faults: Mutex<Option<InlineFaults>>,
+    pub(super) threads: Mutex<Vec<JoinHandle<()>>>,
     /// The thread of [`WindowState::collector`], which ends last.
-    collecting: Mutex<Option<JoinHandle<()>>>,
-    released: AtomicBool,
-    range: Option<SharedRange>,
+    pub(super) collecting: Mutex<Option<JoinHandle<()>>>,
+    pub(super) released: AtomicBool,
+    pub(super) range: Option<SharedRange>,
     /// The process that created the pager. A forked child has neither the window nor the threads.
-    process: rustix::process::Pid,
+    pub(super) process: rustix::process::Pid,
 }
 
 impl Pager {
@@ -463,160 +457,6 @@ impl Pager {
         let parts = window.pieces().iter().map(|piece| span_at(piece.address, piece.len));
         self.target.backend().make_read_only(parts).map_err(PagerError::system("make the window read-only"))
     }
-
-    /// Ends the window's operations and threads, and takes the window out of use. The caller must make sure that no
-    /// references to the window's memory remain. Writes that were not flushed are lost. In claimed memory, pages that
-    /// are present stay, missing remote pages raise SIGBUS when touched, and all others become ordinary zeros. Closing
-    /// a second time does nothing.
-    ///
-    /// # Errors
-    /// An operation or a thread was still running at the deadline. The window is out of use all the same, and the rest
-    /// ends by its own deadline.
-    pub fn close(&self, deadline: Instant) -> Result<(), PagerError> {
-        if rustix::process::getpid() != self.process || self.released.swap(true, Ordering::AcqRel) {
-            return Ok(());
-        }
-        let (began, mut absent) = (clock::now(), RangeSet::new());
-        if let Some(range) = &self.range {
-            range.leave();
-            absent.extend(range.absent());
-        }
-        // Handing pages over takes as long as it makes progress.
-        let deadline = deadline + clock::since(began);
-        let alone = self.gate.close(deadline);
-        self.target.stop();
-        if let Some(local) = self.target.local() {
-            // Faults that wait for room end now.
-            local.budget.exceed(u64::MAX);
-            local.budget.wake_evictor();
-        }
-        self.target.keeper().end();
-        self.target.dialers().stop();
-        let ended = self.join(deadline);
-        // Waits for faults that are being served.
-        drop(self.inline_faults.lock_unpoisoned().take());
-        let released = self.release(absent);
-        self.target.collector().stop();
-        // It holds the userfaultfd, and ends within its tick.
-        drop(self.collecting.lock_unpoisoned().take().map(JoinHandle::join));
-        released.map_err(PagerError::system("take the window out of use"))?;
-        if alone && ended { Ok(()) } else { Err(PagerError::TimedOut { what: "closing the window" }) }
-    }
-
-    /// Joins the threads that end by the deadline; returns `false` if some did not.
-    fn join(&self, deadline: Instant) -> bool {
-        let mut threads = self.threads.lock_unpoisoned();
-        // Threads end in microseconds unless they wait for a home node, so a short sleep between checks costs nothing.
-        while threads.iter().any(|thread| !thread.is_finished()) && clock::now() < deadline {
-            std::thread::sleep(Duration::from_micros(200));
-        }
-        let all = threads.iter().all(JoinHandle::is_finished);
-        for thread in threads.drain(..).filter(JoinHandle::is_finished) {
-            // A panicking fault thread would already have aborted the process.
-            let _ = thread.join();
-        }
-        all
-    }
-
-    /// Ends the registration. No thread can read a zero in place of a page's content, however late it comes. Other members
-    /// of the range have the `remote` pages.
-    fn release(&self, mut remote: RangeSet<u64>) -> io::Result<()> {
-        if let Origin::Directory(directory, _) = self.target.origin() {
-            let count = (self.target.page_bytes() / PAGE) as u64;
-            let whole = |run: Range<u64>| run.start / count * count..run.end.next_multiple_of(count);
-            if !self.target.is_coherent() {
-                directory.runs(|owner| owner == Owner::Local).into_iter().for_each(|run| remote.remove(whole(run)));
-            }
-            remote.extend(directory.runs(|owner| owner != Owner::Local).into_iter().map(whole));
-        }
-        if let Backend::Signals(pages) = self.target.backend() {
-            let span = self.memory.span;
-            if self.memory.ours {
-                return pages.close(|| span.forbid());
-            }
-            let remote = self.missing_remote(&remote, span.base() as u64, 0, span.len() as u64)?;
-            return pages.close(|| unprotect(span, &remote));
-        }
-        let pieces = self.target.addresses().pieces().to_vec();
-        if self.memory.ours {
-            // Ending the registration wakes the threads that still wait; they must meet a range without permissions.
-            for piece in &pieces {
-                span_at(piece.address, piece.len).forbid()?;
-            }
-            self.shared.iter().try_for_each(|(_, span)| span.forbid())?;
-        } else {
-            self.poison(&remote)?;
-        }
-        // Unregister each piece where it is mapped now. (A range that `mremap` added or left behind is not a piece: it
-        // stays registered until the process ends, and a touch of it waits instead of reading zeros.)
-        pieces.iter().try_for_each(|piece| self.target.uffd().unregister(piece.address, piece.len as usize))
-    }
-
-    /// In claimed memory, makes missing pages that other nodes own raise SIGBUS instead of reading as zeros.
-    fn poison(&self, remote: &RangeSet<u64>) -> io::Result<()> {
-        let mut window = self.target.addresses_mut();
-        for piece in window.pieces().to_vec() {
-            let parts = self.missing_remote(remote, piece.address, piece.offset, piece.len)?;
-            self.target.mark_parts_lost(&mut window, span_at(piece.address, piece.len), &parts)?;
-        }
-        Ok(())
-    }
-
-    /// The runs of such pages among the `len` bytes at `start`, which show the window from `offset` on.
-    fn missing_remote(&self, remote: &RangeSet<u64>, start: u64, offset: u64, len: u64) -> io::Result<Vec<Span>> {
-        let (shown, mut missing) = (offset / PAGE_BYTES..(offset + len) / PAGE_BYTES, RangeSet::new());
-        for run in remote.overlapping(&shown) {
-            let [from, to] =
-                [run.start.max(shown.start), run.end.min(shown.end)].map(|page| start + (page * PAGE_BYTES - offset));
-            missing.insert(from..to);
-            self.target.backend().resident(from, to, |from, to| missing.remove(from..to))?;
-        }
-        Ok(missing.into_iter().map(|run| span_at(run.start, run.end - run.start)).collect())
-    }
-}
-
-impl Drop for Pager {
-    fn drop(&mut self) {
-        if rustix::process::getpid() != self.process {
-            // In a forked child the window was never mapped, and its address may belong to something else.
-            return;
-        }
-        // Whatever has not ended by now ends by its own deadline, and a destructor has no caller to report it to.
-        let _ = self.close(clock::now() + DROP_DEADLINE);
-        if self.memory.ours {
-            self.unmap();
-        }
-    }
-}
-
-impl Pager {
-    /// Unmaps what is left of the window at its original place. The program took over whatever it unmapped there or
-    /// moved elsewhere; what it moved has no permissions left.
-    #[expect(unsafe_code, reason = "the one place where a window is unmapped")]
-    fn unmap(&self) {
-        let (start, end) =
-            (self.memory.span.base() as u64, self.memory.span.base() as u64 + self.memory.span.len() as u64);
-        for piece in self.target.addresses().shown_in(start, end) {
-            // SAFETY: the pager mapped this range and the program has not unmapped it. The pager is being dropped, so
-            // by the contract of `close` the range is not in use.
-            let _ = unsafe { span_at(piece.address, piece.len).unmap() };
-        }
-        for (_, span) in self.shared.iter() {
-            // SAFETY: as above.
-            let _ = unsafe { span.unmap() };
-        }
-    }
-}
-
-/// Makes claimed memory that signals have served ordinary again, except for its ascending `remote` parts.
-fn unprotect(span: Span, remote: &[Span]) -> io::Result<()> {
-    if EmptyFile::new().and_then(|file| file.cover_parts(span, remote)).is_ok() {
-        return span.allow_writing();
-    }
-    // The remote pages stay without permissions, and raise SIGSEGV instead.
-    let starts = [span.base()].into_iter().chain(remote.iter().map(|run| run.base().wrapping_add(run.len())));
-    let ends = remote.iter().map(|run| run.base()).chain([span.base().wrapping_add(span.len())]);
-    starts.zip(ends).try_for_each(|(start, end)| span_at(start as u64, end as u64 - start as u64).allow_writing())
 }
 
 fn cannot_leave() -> PagerError {
