@@ -43,9 +43,9 @@ def _pager() -> list[str]:
 
 
 def _ranges() -> list[str]:
-    # The first needs root. The second reads 2 GiB of the page map, which is too slow to emulate.
-    left_out = "not (huge_page_is_one_unit or sparse_terabyte or after-5.10)"
-    return [*_pytest("pager/test_shared_range.py"), "-k", left_out]
+    # Each test starts several programs, which takes an emulated CPU minutes. These depend on the kernel.
+    wanted = "(direct_read or discarding or outlive or (suspended and 0) or (killed and coherent-1)) and not after-5.10"
+    return [*_pytest("pager/test_shared_range.py"), "-k", wanted]
 
 
 def _pytest(*files: str) -> list[str]:

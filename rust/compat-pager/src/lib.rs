@@ -1,5 +1,5 @@
 //! The pager API's `start_pager`: memory whose missing pages come from other nodes. This crate only converts to Weft's
-//! calls. `examples/two_nodes.rs` is a whole program.
+//! calls. `examples/first_touch.rs` is a whole program.
 
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -11,8 +11,9 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
-from tests.process.conftest import Pool
+from tests.process.conftest import DEADLINE_S, Pool
 from tests.process.pager.members import SIGBUS, Member, arguments, together
+from tests.process.pager.test_pager import register, rust_example
 from weft.model.errors import BadArgument, NotSupported
 
 pytestmark = pytest.mark.process
@@ -117,7 +118,7 @@ def test_pages_outlive_the_members_that_stop(start: Start, sharing: str) -> None
     assert manager("pager.stop(), read(0, 700, 800)") == (None, [1, SIGBUS, 0])
     # This one exits without `stop`.
     second.child.process.stdin.close()
-    assert second.child.wait(30) == 0
+    assert second.child.wait(DEADLINE_S) == 0
     assert late("sum(read(*range(600))), read(700, 800), add(3, 601)") == (600, [2, 0], [3])
     # The same memory can be shared again.
     assert late("pager.stop()") is None
@@ -136,6 +137,17 @@ def test_only_the_pages_of_a_killed_member_are_lost(start: Start, sharing: str, 
     assert second.said("its owner has died")
     (again,) = start(sharing, victim, hidden=hidden)
     assert again("read(50, 10)") == [1, SIGBUS]
+
+
+@pytest.mark.parametrize("sharing", MODES)
+def test_rust_and_python_share_a_range(start: Start, pool: Pool, sharing: str) -> None:
+    register(pool, 0)
+    (member,) = start(sharing, 1)
+    member("add(7, 2, 3)")
+    settings = {"WEFT_PAGER_SHARING": sharing, "WEFT_PAGER_RANGE": member("os.environ['WEFT_PAGER_RANGE']")}
+    rust = pool.crew.run("rust", str(rust_example("first_touch", "pager")), "0", "4", pool.url, environment=settings)
+    assert (rust.wait(DEADLINE_S), rust.lines) == (0, ["node 0 read 7"])
+    assert member("read(0), pager.get_owner(1) == weft.Local()") == ([100], True)
 
 
 def test_restarted_node_fills_its_pages_again(start: Start) -> None:

@@ -78,13 +78,17 @@ impl HugeFetches {
             fetch.outstanding -= 1;
             fetch.error = fetch.error.take().or(result.map(|reply| reply.fill_zeros()).err());
         }
-        for (page, fetch) in self.fetches.extract_if(.., |_, fetch| fetch.outstanding == 0) {
+        self.fetches.retain(|&page, fetch| {
+            if fetch.outstanding > 0 {
+                return true;
+            }
             if let Some(error) = &fetch.error {
                 memory.mark_lost(page, error);
             } else {
                 memory.count_fault(clock::since(fetch.since), Resolution::Fetched(fetch.node));
                 memory.place(page, Some(Span::of_const(&fetch.buffer)), true);
             }
-        }
+            false
+        });
     }
 }

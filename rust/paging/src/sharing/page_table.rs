@@ -22,7 +22,8 @@ impl<T: Copy + Default> PageTable<T> {
     }
 
     pub fn entry(&mut self, page: u64) -> &mut T {
-        let block = self.blocks.entry(page / BLOCK_PAGES).or_insert_with(|| Box::new([T::default(); _]));
+        let block =
+            self.blocks.entry(page / BLOCK_PAGES).or_insert_with(|| Box::new([T::default(); BLOCK_PAGES as usize]));
         &mut block[(page % BLOCK_PAGES) as usize]
     }
 

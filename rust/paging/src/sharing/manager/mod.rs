@@ -79,7 +79,7 @@ impl Manager {
             terms,
             own,
             phase: Phase::Waiting,
-            seats: [const { None }; _],
+            seats: [const { None }; MEMBERS_MAX],
             joined: 0,
             pages: PageTable::new(),
             running: BTreeMap::new(),
