@@ -29,11 +29,11 @@ def wait_for_all(memory: mmap.mmap, node: int, nodes: int) -> None:
     """A barrier. It polls, because a futex cannot wake a thread on another machine."""
     counters = np.ndarray(nodes, "i8", memory, strides=PAGE)
     counters[node] += 1
-    deadline = time.monotonic() + 120
+    began = time.monotonic()
     while min(counters) < counters[node]:
-        if time.monotonic() > deadline:
+        if (waited := time.monotonic() - began) > 120:
             raise TimeoutError(f"a node has not arrived; their steps are {counters}")
-        time.sleep(0.00005)
+        time.sleep(waited / 20)
 
 
 def solve(memory: mmap.mmap, node: int, nodes: int, shape: tuple[int, int], steps: int) -> np.ndarray:

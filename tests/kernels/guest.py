@@ -20,7 +20,7 @@ _TOOL_S = 60
 
 # /tmp is on the disk, as on most servers: tmpfs has no O_DIRECT before Linux 6.6.
 _SETUP = f"""
-mkdir -p /dev/shm /dev/pts /run /var/tmp /home/user
+mkdir -p /dev/shm /dev/pts /run /var/tmp /home/user /mnt
 mount -t tmpfs -o mode=1777 shm /dev/shm
 mount -t devpts -o ptmxmode=666 devpts /dev/pts
 mount -t ext4 -o nobarrier,noinit_itable /dev/vda /tmp

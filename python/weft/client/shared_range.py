@@ -4,12 +4,13 @@ The native pager runs the protocol. It needs the coordinator only to join, and t
 """
 
 import contextlib
+import itertools
 import os
 import re
 import warnings
 from typing import Final, Literal, Self, get_args
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from weft.api.heartbeat import HotPage
 from weft.api.ranges import JoinRangeBody, RangeInfo
@@ -24,6 +25,9 @@ Listing = tuple[int, list[tuple[int, int, int, str, int, bool]]]
 _MEMBERS_MAX: Final = 64
 # Deadline of the last request, which `stop` waits for. If it fails, the other members report this one.
 _LEAVE_S: Final = 1.0
+# For each running member: its process, name, size, number of nodes and node.
+_Key = tuple[int, str, int, int, int]
+_joined: set[_Key] = set()
 
 
 class SharingChoice(Struct, frozen=True):
@@ -62,7 +66,8 @@ class SharingChoice(Struct, frozen=True):
 class RangeMember:
     """A pager that has joined its range. The native pager calls `list` and `remove`."""
 
-    def __init__(self, cluster: Cluster, shared: SharedRange, range_id: str, serial: int) -> None:
+    def __init__(self, cluster: Cluster, shared: SharedRange, range_id: str, serial: int, key: _Key) -> None:
+        self._key = key
         self._cluster = cluster
         self._shared = shared
         self._range_id = range_id
@@ -71,6 +76,7 @@ class RangeMember:
     @classmethod
     def join(cls, cluster: Cluster, shared: SharedRange, choice: SharingChoice, body: JoinRangeBody) -> Self | None:
         """Register and join. Returns None if the coordinator's version has no ranges, and the pager stays alone."""
+        body = _with_free_name(body)
         try:
             info = cluster.ask(cluster.coordinator.join_range(body))
         except RouteNotFound:
@@ -78,7 +84,8 @@ class RangeMember:
             shared.join_alone()
             return None
         serial = next(member.serial for member in info.members if member.incarnation == body.incarnation)
-        member = cls(cluster, shared, info.range_id, serial)
+        member = cls(cluster, shared, info.range_id, serial, _key_of(body))
+        _joined.add(member._key)
         try:
             shared.join(serial, _listing(info), member)
         except BaseException:
@@ -108,8 +115,26 @@ class RangeMember:
     def leave(self) -> None:
         """Hand this pager's pages over, and remove its record."""
         self._shared.leave()
+        _joined.discard(self._key)
         with contextlib.suppress(WeftError):
             self._cluster.ask(self._cluster.coordinator.leave_range(self._range_id, self._serial, _LEAVE_S))
+
+
+def _key_of(body: JoinRangeBody) -> _Key:
+    return os.getpid(), body.name, body.size_bytes, body.total_nodes, body.node_id
+
+
+def _with_free_name(body: JoinRangeBody) -> JoinRangeBody:
+    """A program may page several buffers of one size. The second would otherwise replace the first as a member."""
+    names = itertools.chain([body.name], (f"{body.name}.{number}" for number in itertools.count(2)))
+    free = next(one for one in (structs.replace(body, name=name) for name in names) if _key_of(one) not in _joined)
+    if free.name != body.name:
+        warnings.warn(
+            f"this process has another pager of that size as node {body.node_id}, so this one joins the range "
+            f"{free.name}; stop the other first, or give each a name",
+            stacklevel=6,
+        )
+    return free
 
 
 def _listing(info: RangeInfo) -> Listing:

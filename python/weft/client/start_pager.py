@@ -27,6 +27,7 @@ from weft.api.ranges import JoinRangeBody
 from weft.client.announced_address import choose_addresses
 from weft.client.cluster import Cluster, connect
 from weft.client.periodic import PeriodicTasks
+from weft.client.regions import worker_exit
 from weft.client.regions.region_transports import LenderTransports
 from weft.client.security import rdma_choice
 from weft.client.shared_range import RangeMember, Sharing, SharingChoice
@@ -58,6 +59,10 @@ _REFRESH_S = 5.0
 _BEAT_S = 1.0
 
 
+class _Running:
+    """A key of a weak dictionary."""
+
+
 class PagerHandle:
     """A running pager. Stop it with `stop` or a `with` block."""
 
@@ -86,6 +91,8 @@ class PagerHandle:
         self._is_retired = False
         self._has_joined = False
         self._is_stopped = False
+        # It lives until `stop`, and so does the hook for workers, which exit without `atexit`.
+        self._running: _Running | None = _Running()
         self._process_id = os.getpid()
         _, only = transport_settings()
         self._transports = LenderTransports("", str(pager.node_id), only=only)
@@ -214,6 +221,7 @@ class PagerHandle:
         self._refresher.start()
         # A program may end without `stop`. It leaves its range and the cluster then.
         atexit.register(self._exit)
+        worker_exit.remember(self._running, self._exit)
 
     def stop(self) -> None:
         """Stop the pager and stop serving peers, as the end of a `with` block does. Stopping twice is harmless.
@@ -231,8 +239,8 @@ class PagerHandle:
             return
         self._is_stopped = True
         atexit.unregister(self._exit)
+        self._running = None
         self._refresher.stop()
-        self._beat()
         self._leave()
         self._pager.stop()
         self._memory.release()
@@ -294,16 +302,21 @@ class PagerHandle:
             self._sought_s[node_id] = time.monotonic()
 
     def _exit(self) -> None:
-        self._refresher.stop()
         if os.getpid() == self._process_id:
+            self._refresher.stop()
             self._leave()
 
     def _leave(self) -> None:
         """Leave the range, and remove the node that `_join` added, unless another process has taken over its number."""
+        if os.getpid() != self._process_id:
+            return  # They are the parent's.
         member, self._member = self._member, None
-        if member is not None and os.getpid() == self._process_id:
+        if member is not None:
             member.leave()
-        if self._has_joined and not self._is_retired:
+        # It reports the last faults, and finds out whether the number is still this pager's.
+        self._beat()
+        has_joined, self._has_joined = self._has_joined, False
+        if has_joined and not self._is_retired:
             with contextlib.suppress(WeftError):
                 self._cluster.ask(self._cluster.coordinator.leave(str(self.node_id), _BEAT_S))
 

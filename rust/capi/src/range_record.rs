@@ -1,17 +1,22 @@
 //! A pager's shared range at the coordinator, and what its page directory asks that range.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Once};
 
 use serde::{Deserialize, Serialize};
 use weft_pager::{Listing, PagerError, Registry, SharedRange};
 use weft_paging::directory::{Authority, Owner};
 use weft_paging::sharing::{MEMBERS_MAX, Mode, Serial};
+use weft_sys::lock::MutexExt;
 
 use crate::coordinator::Coordinator;
 use crate::variables;
 
 const SHARING: &str = "WEFT_PAGER_SHARING";
+const RANGE: &str = "WEFT_PAGER_RANGE";
+
+/// The ranges of this process, each with the pager's application.
+static JOINED: Mutex<Vec<(Application, SharedRange)>> = Mutex::new(Vec::new());
 
 /// How a pager is to share its pages.
 #[derive(Clone, Copy)]
@@ -44,7 +49,7 @@ impl Choice {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub struct Application {
     name: String,
     size_bytes: usize,
@@ -63,8 +68,23 @@ impl Application {
         incarnation: u64,
         address: SocketAddr,
     ) -> Result<Self, String> {
-        let name = Some(variables::text_of("WEFT_PAGER_RANGE")?).filter(|name| !name.is_empty());
-        let (name, incarnation) = (name.unwrap_or_else(|| "default".to_owned()), format!("{incarnation:016x}"));
+        let first =
+            Some(variables::text_of(RANGE)?).filter(|name| !name.is_empty()).unwrap_or_else(|| "default".to_owned());
+        let is_taken = |name: &String| {
+            let is_same = |other: &Self| {
+                (&other.name, other.size_bytes, other.total_nodes, other.node_id)
+                    == (name, size_bytes, total_nodes, node_id)
+            };
+            JOINED.lock_unpoisoned().iter().any(|(other, range)| range.is_of_this_process() && is_same(other))
+        };
+        let mut names = std::iter::once(first.clone()).chain((2..).map(|number| format!("{first}.{number}")));
+        let (name, incarnation) =
+            (names.find(|name| !is_taken(name)).expect("they never end"), format!("{incarnation:016x}"));
+        if name != first {
+            eprintln!(
+                "weft: this process has another pager of that size as node {node_id}, so this one joins the range {name}"
+            );
+        }
         Ok(Self {
             name,
             size_bytes,
@@ -111,6 +131,7 @@ pub struct RangeRecord {
     pub range: SharedRange,
     pub range_id: String,
     serial: Serial,
+    incarnation: String,
 }
 
 impl RangeRecord {
@@ -133,8 +154,13 @@ impl RangeRecord {
             range: range.clone(),
             range_id: info.range_id.clone(),
             serial,
+            incarnation: application.incarnation.clone(),
         };
         range.join(serial, info.listing(), &record)?;
+        JOINED.lock_unpoisoned().push((application.clone(), range.clone()));
+        static REGISTERED: Once = Once::new();
+        // SAFETY: the function takes no arguments, and stays loaded until it has been called.
+        REGISTERED.call_once(|| _ = unsafe { libc::atexit(leave_at_exit) });
         Ok(Some(record))
     }
 
@@ -162,8 +188,16 @@ impl Registry for RangeRecord {
 impl Drop for RangeRecord {
     fn drop(&mut self) {
         self.range.leave();
+        JOINED.lock_unpoisoned().retain(|(application, _)| application.incarnation != self.incarnation);
         self.coordinator.try_delete(&self.member_path(self.serial));
     }
+}
+
+/// A program that exits without stopping its pagers hands their pages over too.
+extern "C" fn leave_at_exit() {
+    // In a forked child, a thread that no longer exists may have the lock.
+    let joined = JOINED.try_lock().map(|joined| joined.clone());
+    joined.into_iter().flatten().for_each(|(_, range)| range.leave());
 }
 
 /// Answers for the pages that are not in a directory's table. The pager API's calls cannot fail, so an error is printed.

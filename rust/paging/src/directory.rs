@@ -18,11 +18,13 @@ const GROUP_CHUNKS: u64 = 512;
 const GROUP_PAGES: u64 = GROUP_CHUNKS * CHUNK_PAGES;
 
 const UNKNOWN: u32 = 0;
+/// The same, except that this process has inherited the page, and its first touch finds the content.
+const INHERITED: u32 = 1;
 /// This process has touched the page, or the program has set it as the owner.
-const TOUCHED: u32 = 1;
-const LOCAL: u32 = 2;
-/// Node `n` is stored as `n + 3`.
-const REMOTE_FIRST: u32 = 3;
+const TOUCHED: u32 = 2;
+const LOCAL: u32 = 3;
+/// Node `n` is stored as `n + 4`.
+const REMOTE_FIRST: u32 = 4;
 /// Largest node number that fits.
 const NODE_MAX: u32 = u32::MAX - REMOTE_FIRST;
 
@@ -101,12 +103,25 @@ impl PageDirectory {
         self.load(page) > TOUCHED
     }
 
+    /// Records that this process has inherited `page`. It stays unknown until it is touched.
+    ///
+    /// # Panics
+    /// If `page` is outside the window.
+    pub fn inherit(&self, page: u64) {
+        self.slot(page).fetch_max(INHERITED, Ordering::AcqRel);
+    }
+
+    /// Whether this process has inherited `page`, and not touched it yet.
+    pub fn is_inherited(&self, page: u64) -> bool {
+        self.load(page) == INHERITED
+    }
+
     /// The runs of pages whose entries match, ascending. Unknown pages never do.
     pub fn runs(&self, matches: impl Fn(Owner) -> bool) -> Vec<Range<u64>> {
         let groups = (0..).zip(&self.groups).filter_map(|(index, group)| Some((index * GROUP_CHUNKS, group.get()?)));
         let chunks = groups.flat_map(|(first, group)| (first..).zip(group).filter(|(_, chunk)| chunk.get().is_some()));
         let pages = chunks.flat_map(|(chunk, _)| chunk * CHUNK_PAGES..(chunk + 1) * CHUNK_PAGES);
-        runs_in(pages.filter(|page| self.load(*page) != UNKNOWN && matches(self.entry(*page))))
+        runs_in(pages.filter(|page| self.load(*page) >= TOUCHED && matches(self.entry(*page))))
     }
 
     /// Enters an unknown page as local, in this table only. Returns whether this call did so.
@@ -114,7 +129,7 @@ impl PageDirectory {
     /// # Panics
     /// If `page` is outside the window.
     pub fn touch(&self, page: u64) -> bool {
-        let claimed = self.slot(page).compare_exchange(UNKNOWN, TOUCHED, Ordering::AcqRel, Ordering::Acquire).is_ok();
+        let claimed = self.slot(page).fetch_max(TOUCHED, Ordering::AcqRel) < TOUCHED;
         if claimed {
             self.known.fetch_add(1, Ordering::Relaxed);
         }
@@ -124,7 +139,7 @@ impl PageDirectory {
     /// Sets the owner of `page`, replacing any previous one.
     ///
     /// # Panics
-    /// If `page` is outside the window, or the node's number is one of the three largest 32-bit numbers, or the range is
+    /// If `page` is outside the window, or the node's number is one of the four largest 32-bit numbers, or the range is
     /// coherent.
     pub fn set_owner(&self, page: u64, owner: Owner) {
         self.authority.get().into_iter().for_each(|authority| authority.before_set_owner(owner));
@@ -137,7 +152,7 @@ impl PageDirectory {
     /// As there.
     pub fn set_entry(&self, page: u64, owner: Owner) {
         let before = self.slot(page).swap(encode(owner), Ordering::AcqRel);
-        match (before == UNKNOWN, owner == Owner::Unknown) {
+        match (before < TOUCHED, owner == Owner::Unknown) {
             (true, false) => drop(self.known.fetch_add(1, Ordering::Relaxed)),
             (false, true) => drop(self.known.fetch_sub(1, Ordering::Relaxed)),
             _ => {}
@@ -178,7 +193,7 @@ fn encode(owner: Owner) -> u32 {
 
 fn decode(raw: u32) -> Owner {
     match raw {
-        UNKNOWN => Owner::Unknown,
+        UNKNOWN | INHERITED => Owner::Unknown,
         TOUCHED | LOCAL => Owner::Local,
         node => Owner::Remote(node - REMOTE_FIRST),
     }

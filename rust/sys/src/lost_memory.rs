@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous};
 
+use crate::mapping_kind::MappingKind;
 use crate::memory::{OwnMemory, PAGE_BYTES, Span};
 use crate::pagemap::Pagemap;
 use crate::swap;
@@ -80,12 +81,16 @@ impl Span {
             let part = self.part(from - first, to - from).expect("within the span");
             part.uncover().and_then(|()| part.allow_writing())?;
         }
-        let (memory, mut parts) = (OwnMemory::open()?, Vec::new());
+        let (memory, mut parts, mut unit) = (OwnMemory::open()?, Vec::new(), None);
         pagemap.resident(first as u64, end as u64, |from, to| {
             parts.extend(self.part(from as usize - first, (to - from) as usize))
         })?;
         for part in parts.into_iter().filter(|part| part.fault_in().is_err()) {
-            let pages = (0..part.len()).step_by(PAGE_BYTES).filter_map(|offset| part.part(offset, PAGE_BYTES));
+            let unit = match unit {
+                Some(unit) => unit,
+                None => *unit.insert(MappingKind::of(self)?.page_bytes.unwrap_or(PAGE_BYTES)),
+            };
+            let pages = (0..part.len()).step_by(unit).filter_map(|offset| part.part(offset, unit));
             // Unlike a page without permissions, a poisoned one cannot be read in this way either.
             pages
                 .filter(|page| memory.read(page.base() as u64, &mut [0]).is_err())

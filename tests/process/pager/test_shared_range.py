@@ -4,6 +4,7 @@ import mmap
 import os
 import secrets
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import httpx
@@ -102,6 +103,13 @@ def test_direct_read_into_a_recalled_page_arrives(start: Start, tmp_path: Path, 
     assert writer("pager.stats().remote_faults") > 1
 
 
+def test_locking_pages_during_invalidations_loses_nothing(start: Start) -> None:
+    members = start("coherent", 0, 1)
+    members[0]("threading.Thread(target=lock_and_unlock, args=(16,), daemon=True).start()")
+    together(members, "all(read(*range(16)) and add(1, *range(16)) and not os.sched_yield() for _ in range(20_000))")
+    assert together(members, "read(*range(16))") == [[40_000] * 16] * 2
+
+
 def test_discarding_a_coherent_page_writes_zeros(start: Start) -> None:
     first, second = start("coherent", 0, 1)
     assert (first("add(1, 1, 3, 5)"), second("read(1), add(1, 5)")) == ([1, 1, 1], ([1], [2]))
@@ -116,6 +124,8 @@ def test_pages_outlive_the_members_that_stop(start: Start, sharing: str) -> None
     second("add(2, 700)")
     (late,) = start(sharing, 2)
     assert manager("pager.stop(), read(0, 700, 800)") == (None, [1, SIGBUS, 0])
+    if sharing == "first-touch":
+        assert late("pager.set_owner(5, pager.get_owner(5)), read(5)") == (None, [1])
     # This one exits without `stop`.
     second.child.process.stdin.close()
     assert second.child.wait(DEADLINE_S) == 0
@@ -148,6 +158,24 @@ def test_rust_and_python_share_a_range(start: Start, pool: Pool, sharing: str) -
     rust = pool.crew.run("rust", str(rust_example("first_touch", "pager")), "0", "4", pool.url, environment=settings)
     assert (rust.wait(DEADLINE_S), rust.lines) == (0, ["node 0 read 7"])
     assert member("read(0), pager.get_owner(1) == weft.Local()") == ([100], True)
+
+
+def test_stopping_manager_waits_for_its_heir(start: Start) -> None:
+    manager, heir = start("first-touch", 0, 1, size_bytes=64 << 20)
+    manager("sum(add(1, *range(16_384)))")
+    heir.suspend()
+    before, _, after = manager("peak_mib(), pager.stop(), peak_mib()")
+    assert after - before < 16
+    assert manager.said("may not have been handed over: the shared range waits for node 1")
+
+
+@pytest.mark.parametrize("hidden", ["after-5.10", "userfaultfd"])
+def test_scattered_pages_of_others_cost_no_own_page_at_the_end(start: Start, hidden: str) -> None:
+    first, second = start("first-touch", 0, 1, hidden=hidden, size_bytes=40_000 * 4096)
+    first("add(1, 39_998)")
+    second("sum(map(pager.claim_page, range(1, 40_000, 2)))", deadline_s=300)
+    assert first("pager.stop(), read(39_998)") == (None, [1])
+    assert first.said("too many scattered pages")
 
 
 def test_restarted_node_fills_its_pages_again(start: Start) -> None:
@@ -217,6 +245,8 @@ def test_huge_page_is_one_unit(start: Start) -> None:
     assert first("read(0, 512, 1000), pager.stats().remote_faults, pager.get_owner(600).node_id") == ([0, 7, 7], 1, 1)
     (alone,) = start("off", 2, **HUGE)
     assert alone("pager.set_owner(1030, weft.Remote(1)), read(512, 1024)") == (None, [0, 7])
+    if not first("'weft-lost' in (pager.stop() or open('/proc/self/maps').read())"):
+        assert first("read(1024), start(), read(1024)") == ([SIGBUS], None, [7])
     second.child.kill()
     assert first("read(1536, 2047)") == [SIGBUS] * 2
 
@@ -230,12 +260,29 @@ def test_lack_of_a_huge_page_ends_the_fault(start: Start) -> None:
 
 def test_sparse_terabyte_takes_memory_only_for_touched_pages(start: Start) -> None:
     members = start(None, 0, 1, size_bytes=1 << 40, flags=mmap.MAP_PRIVATE | MAP_NORESERVE)
-    before = together(members, "weft.start_pager and resident_mib()")
+    before = together(members, "weft.start_pager and peak_mib()")
     assert together(members, "start()", deadline_s=300) == [None, None]
     pages = "range(0, 1 << 28, 1 << 20)"
     assert members[1](f"sum(add(1, *{pages}))") == members[0](f"sum(read(*{pages}))") == 256
     # One bit for each page would be 32 MiB.
-    assert all(now - then < 24 for now, then in zip(together(members, "resident_mib()"), before, strict=True))
+    assert all(now - then < 24 for now, then in zip(together(members, "peak_mib()"), before, strict=True))
+
+
+def test_buffers_of_one_size_are_separate_ranges(pool: Pool) -> None:
+    buffers = [mmap.mmap(-1, 8192) for _ in range(4)]
+    with ExitStack() as stack, pytest.warns(UserWarning, match=r"joins the range default\.2"):
+        for index, memory in enumerate(buffers):
+            stack.enter_context(weft.start_pager(memory, 8192, index // 2, 2, pool.url, secret=pool.secret))
+        buffers[0][0], buffers[1][0] = 1, 2
+        assert (buffers[2][0], buffers[3][0]) == (1, 2)
+
+
+def test_forked_worker_that_returns_hands_its_pages_over(start: Start) -> None:
+    stays, parent = start("first-touch", 0) + start(None, 1)
+    assert parent("in_forked_worker(lambda: (start(), add(7, 10)))") == 0
+    assert stays("read(10)") == [7]
+    # A child's `stop` leaves its parent in the range.
+    assert stays("in_forked_worker(pager.stop), pager._member.refresh(), add(1, 20)") == (0, None, [1])
 
 
 def test_what_cannot_be_shared_is_refused(pool: Pool) -> None:

@@ -5,9 +5,11 @@ It evaluates each line of its input, and prints `= ` and the result. LIBRARY is 
 
 import ctypes
 import mmap
+import multiprocessing
 import os
 import sys
 import threading
+from pathlib import Path
 
 import weft
 
@@ -58,9 +60,22 @@ def read_directly(path, page, rounds):
     return missed
 
 
-def resident_mib():
-    with open("/proc/self/statm") as sizes:  # noqa: PTH123
-        return int(sizes.read().split()[1]) * PAGE / 2**20
+def lock_and_unlock(pages):
+    libc, where, on_fault = ctypes.CDLL(None), (ctypes.c_void_p(base), ctypes.c_size_t(pages * PAGE)), 1
+    while True:
+        libc.mlock2(*where, on_fault)
+        libc.munlock(*where)
+
+
+def in_forked_worker(work):
+    worker = multiprocessing.get_context("fork").Process(target=work)
+    worker.start()
+    worker.join()
+    return worker.exitcode
+
+
+def peak_mib():
+    return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0]) >> 10
 
 
 for line in sys.stdin:

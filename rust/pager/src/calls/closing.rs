@@ -24,6 +24,9 @@ use crate::window::window_state::Origin;
 /// How long `Drop` waits for the threads to end: longer than it takes to give a fault up. `close` may allow more.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
 
+/// Most runs of a shared range that are marked where each takes a mapping.
+const COVERED_RUNS_MAX: usize = 4096;
+
 impl Pager {
     /// Ends the window's operations and threads, and takes the window out of use. The caller must make sure that no
     /// references to the window's memory remain. Writes that were not flushed are lost. In claimed memory, pages that
@@ -87,6 +90,14 @@ impl Pager {
             let whole = |run: Range<u64>| run.start / count * count..run.end.next_multiple_of(count);
             if !self.target.is_coherent() {
                 directory.runs(|owner| owner == Owner::Local).into_iter().for_each(|run| remote.remove(whole(run)));
+            }
+            // Covering more runs would take the process's mappings, and then its resident pages.
+            let uses_covers =
+                matches!(self.target.backend(), Backend::Signals(_)) || !self.target.backend().can_poison();
+            if uses_covers && remote.len() > COVERED_RUNS_MAX {
+                remote.clear();
+                let what = "too many scattered pages are on other nodes to make them raise SIGBUS; from now on they read as zeros";
+                self.target.lost().announcer().warn(what);
             }
             remote.extend(directory.runs(|owner| owner != Owner::Local).into_iter().map(whole));
         }

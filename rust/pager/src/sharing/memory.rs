@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use weft_page_io::FetchError;
 use weft_page_io::page_source::PAGE;
-use weft_page_removal::{OwnEvents, span_at};
+use weft_page_removal::span_at;
 use weft_paging::PAGE_BYTES;
 use weft_paging::directory::PageDirectory;
 use weft_paging::residency::BLOCK_PAGES;
@@ -18,7 +18,7 @@ use weft_paging::sharing::{Bytes, Fetched, Host, Loss, Mode, Reply, Resolution, 
 use weft_sys::clock;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::memory_left_for_others;
-use weft_sys::uffd::{Halt, Why};
+use weft_sys::uffd::{Halt, Message, Why};
 
 use crate::announcer::{NO_HOLDER, NO_HUGE_PAGE, NOT_MEMBER, UNANSWERED};
 use crate::sharing::extraction::Extractor;
@@ -252,14 +252,15 @@ impl Host for RangeMemory {
             self.note_unmapped(page);
             return true;
         }
-        let (discarded, messages) =
+        let (discarded, mut messages) =
             self.target.collector().during(|| span_at(address, PAGE_BYTES).unlock_and_discard());
-        let own = OwnEvents { removed: std::iter::once(address..address + PAGE_BYTES).collect(), unmapped: Vec::new() };
-        self.target.handle_messages(&mut window, own.subtract_from(messages));
+        // The kernel repeats the report if the program changes the mapping during the call. It must not count as a write.
+        messages.retain(|message| *message != Message::Remove { start: address, end: address + PAGE_BYTES });
+        self.target.handle_messages(&mut window, messages);
         discarded.map(|()| self.note_unmapped(page)).is_ok()
     }
 
-    fn can_inherit(&mut self) -> bool {
+    fn inherit(&mut self, page: u64) -> bool {
         let page_bytes = self.terms.page_bytes;
         let Some(mut allowed) = self.inheritable_bytes else { return false };
         if allowed < page_bytes {
@@ -271,8 +272,10 @@ impl Host for RangeMemory {
         if self.inheritable_bytes.is_none() {
             let what = "this machine has no memory for the pages of a node that stops; touching them raises SIGBUS";
             self.target.lost().announcer().warn(what);
+            return false;
         }
-        self.inheritable_bytes.is_some()
+        self.small_pages(page).for_each(|page| self.directory.inherit(page));
+        true
     }
 
     fn count_fault(&mut self, waited: Duration, resolution: Resolution) {

@@ -46,6 +46,11 @@ impl SharedRange {
         self.terms.mode
     }
 
+    /// Whether this process has the pager. A forked child has no fault loop.
+    pub fn is_of_this_process(&self) -> bool {
+        rustix::process::getpid() == self.process
+    }
+
     /// Joins as the member `own` of a `listing`, and claims the pages that have content.
     ///
     /// # Errors
@@ -144,7 +149,7 @@ impl SharedRange {
         }
     }
 
-    /// The window's pages that the program does not have, and that may not be zero. A failed join leaves the memory as it was.
+    /// The window's pages that the program does not have, and that may not be zero. After a failed join, there are none.
     pub(crate) fn absent(&self) -> Vec<Range<u64>> {
         let absent =
             self.run(|range| Some(range.membership.as_ref().filter(|member| member.is_confirmed)?.node.absent()));
@@ -241,8 +246,7 @@ impl SharedRange {
     }
 
     fn submit(&self, command: Command) -> Result<(), PagerError> {
-        // A forked child has no fault loop.
-        if rustix::process::getpid() != self.process || self.commands.send(command).is_err() {
+        if !self.is_of_this_process() || self.commands.send(command).is_err() {
             return Err(PagerError::Closed);
         }
         self.target.inboxes()[0].waker.wake();

@@ -160,8 +160,8 @@ pub trait Host {
     /// Unmaps a write-protected page. Returns `false` if the program has locked it, and it stays.
     fn discard(&mut self, page: u64) -> bool;
 
-    /// Whether there is memory for one more page of a member that stops. If not, the page is lost.
-    fn can_inherit(&mut self) -> bool;
+    /// Accepts a written page of a member that stops. Returns `false` if there is no memory for it, and it is lost.
+    fn inherit(&mut self, page: u64) -> bool;
     /// Counts a fault that is about to be resolved.
     fn count_fault(&mut self, waited: Duration, resolution: Resolution);
     /// Delivers the reply to [`Node::ask`].

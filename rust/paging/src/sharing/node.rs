@@ -10,6 +10,9 @@ use super::member::{Member, Phase};
 use super::session::Session;
 use super::{Host, HotPage, Malformed, Peer, Question, Roster, Serial, Terms};
 
+/// How often a member and its own manager may answer each other before the other members get their turn.
+const ROUNDS_MAX: usize = 8;
+
 /// A connection of a node. The member dials, and the manager accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Link {
@@ -237,7 +240,10 @@ impl Node {
     /// Does all that needs no packet, and returns when it must be called again. Afterwards, send each link's
     /// [packets](Self::next_packet), and then call [`settle`](Self::settle).
     pub fn advance(&mut self, host: &mut impl Host) -> Option<Instant> {
-        while self.end.is_none() {
+        for _ in 0..ROUNDS_MAX {
+            if self.end.is_some() {
+                return None;
+            }
             if self.may_manage() {
                 self.manager.take_over(&self.roster);
             }
@@ -246,7 +252,7 @@ impl Node {
                 return due;
             }
         }
-        None
+        Some(host.now())
     }
 
     /// Does what no other member waits for.

@@ -95,7 +95,7 @@ impl Host for Memory {
         true
     }
 
-    fn can_inherit(&mut self) -> bool {
+    fn inherit(&mut self, _: u64) -> bool {
         true
     }
 

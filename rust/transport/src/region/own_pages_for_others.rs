@@ -20,7 +20,7 @@ const READERS_MAX: Duration = Duration::from_secs(2);
 pub struct ClaimedPages {
     parts: Arc<PinnedParts>,
     memory: Span,
-    /// A coherent page is read like any other memory, which faults its current content in. It is never pinned.
+    /// Coherent pages are never pinned.
     is_coherent: bool,
 }
 
@@ -78,8 +78,11 @@ impl ClaimedPages {
 
 impl Pages for ClaimedPages {
     fn state(&self, page: u64) -> PageState {
+        // Reading such a page faults its content in.
+        if self.is_coherent || self.parts.directory.is_inherited(page) {
+            return PageState::Present;
+        }
         match self.parts.directory.entry(page) {
-            _ if self.is_coherent => PageState::Present,
             Owner::Local => PageState::Present,
             Owner::Unknown => PageState::Zero,
             Owner::Remote(_) => PageState::Elsewhere,

@@ -23,6 +23,7 @@ pub(super) struct Transaction {
     /// Whether its pages were untouched.
     is_first: bool,
     has_recalled: bool,
+    has_bequeathed: bool,
     /// The members whose replies are outstanding.
     pub awaited: Seats,
     /// The first holder that has replied with a written page.
@@ -146,6 +147,7 @@ impl Manager {
             request,
             is_first,
             has_recalled: false,
+            has_bequeathed: false,
             awaited: 0,
             writer: None,
             is_blank: is_first,
@@ -179,22 +181,36 @@ impl Manager {
                 Step::Answer(answer) => break answer,
             }
         };
-        // Otherwise the content would end with the transaction. A first-touch owner may have written more before it died.
-        let is_snapshot = self.terms.mode == Mode::FirstTouch
-            && transaction.writer.is_some()
-            && transaction.request.want != Want::HandOver;
-        if let (0, Some(content), false) = (self.pages.get(pages.start).holders, transaction.content(), is_snapshot) {
+        if let Some(content) = self.orphaned(&transaction) {
             self.bequeath(pages, content);
+            if transaction.request.want == Want::HandOver {
+                (transaction.has_bequeathed, transaction.has_recalled) = (true, false);
+                return self.run(transaction);
+            }
         }
         if let Some(seat) = transaction.request.seat {
             self.send(seat, ToMember::Answer { id: transaction.request.id, answer });
         }
     }
 
+    /// The content that would end with a transaction, because the page has no holder.
+    fn orphaned(&self, transaction: &Transaction) -> Option<Content> {
+        let Request { want, pages, .. } = &transaction.request;
+        // A first-touch owner may have written more before it died.
+        let is_snapshot =
+            self.terms.mode == Mode::FirstTouch && transaction.writer.is_some() && *want != Want::HandOver;
+        transaction
+            .content()
+            .filter(|_| self.pages.get(pages.start).holders == 0 && !is_snapshot && !transaction.has_bequeathed)
+    }
+
     fn plan(&self, transaction: &Transaction, entry: Entry) -> Step {
         let recall = |from, action, wants_bytes| Step::Recall { from, action, wants_bytes };
         let (own, want, mode) = (transaction.own(), transaction.request.want, self.terms.mode);
         match (transaction.has_recalled, want) {
+            // The heir's reply bounds how much a stopping member has in transit.
+            (false, _) if transaction.has_bequeathed => recall(entry.holders, Action::Inspect, false),
+            (true, _) if transaction.has_bequeathed => transaction.owner(entry),
             (false, _) if transaction.is_first => recall(self.joined & !own, Action::Discard, false),
             (true, _) if transaction.is_first => Step::Grant { is_exclusive: true },
             (_, Want::Read | Want::Write) if mode == Mode::Coherent => self.plan_coherent(transaction, entry),

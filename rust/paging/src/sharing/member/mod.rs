@@ -188,7 +188,7 @@ impl Member {
             }
             ToMember::Recall { recall } => self.recalled(recall, host),
             ToMember::Answer { id, answer } => self.answered(id, answer, host),
-            ToMember::Inherit { pages, content: Content::Written { .. } } if !host.can_inherit() => {
+            ToMember::Inherit { pages, content: Content::Written { .. } } if !host.inherit(pages.start) => {
                 self.pages.within(pages).for_each(|(_, state)| state.access = Access::None);
             }
             ToMember::Inherit { pages, content } => self.acquire(pages, Access::Exclusive, Some(content)),
