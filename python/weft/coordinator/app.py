@@ -50,6 +50,7 @@ from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.liveness.replay_guard import ReplayGuard
 from weft.coordinator.liveness.stall_detector import PULSE_MS_MAX, StallDetector
 from weft.coordinator.liveness.sweep import Sweep
+from weft.coordinator.machines import Machines
 from weft.coordinator.request_ids import RequestIds
 from weft.coordinator.scheduling.cluster_totals import Totals
 from weft.coordinator.scheduling.extent_moves import Moves
@@ -148,7 +149,8 @@ class Coordinator:
         self.coordinators = CoordinatorHandlers(self.writer, clock, address)
         self._follow_nodes()
         peers = () if committee is None else tuple(map(redact, committee.peers))
-        self.rotation = SecretHandlers(self.writer, self._beats, self.coordinators, clock, peers)
+        self._machines = Machines(self.writer, self._beats, self.coordinators, clock)
+        self.rotation = SecretHandlers(self.writer, self._machines, self.coordinators, clock, peers)
         self._receipts = self._sign_receipts(committee, address)
         self._acknowledgement = availability.acknowledgement
         self.availability = self._copy_log(layers, availability, directory, shared)

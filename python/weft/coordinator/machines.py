@@ -1,0 +1,99 @@
+"""The machines of the cluster, from the keys in the log and the reports of their nodes and coordinators."""
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from weft.api.secret import Holder, KeyringReport
+from weft.coordinator.handlers.coordinators import CoordinatorHandlers
+from weft.coordinator.liveness.heartbeats import Heartbeats
+from weft.coordinator.writer.writer import Writer
+from weft.core.access import machine_of
+from weft.core.node import is_machine
+from weft.model.constants import COORDINATORS_MAX
+from weft.model.ids import Incarnation, NodeId
+from weft.model.node import Node, NodeStatus
+from weft.runtime.interfaces import Clock
+
+_COORDINATOR_SILENT_MS: Final = 5_000
+"""Ten missed reports."""
+
+
+@dataclass
+class Machines:
+    """What the writer knows of each machine. Reports are kept in memory only, and are sent again after a failover."""
+
+    _writer: Writer
+    _beats: Heartbeats
+    _coordinators: CoordinatorHandlers
+    _clock: Clock
+
+    def __post_init__(self) -> None:
+        self._of_nodes: dict[NodeId, tuple[Incarnation | None, dict[str, KeyringReport]]] = {}
+        self._of_coordinators: dict[str, tuple[KeyringReport, int]] = {}
+
+    def take_report(self, report: KeyringReport) -> None:
+        """Keep an authentic report."""
+        if report.node_id is None:
+            self._of_coordinators.pop(report.key, None)
+            self._of_coordinators[report.key] = report, self._clock.monotonic_ms()
+            if len(self._of_coordinators) > COORDINATORS_MAX:
+                del self._of_coordinators[next(iter(self._of_coordinators))]
+        elif (node := self._writer.state.nodes.get(NodeId(report.node_id))) is not None:
+            reports, keys = self._reports_of(node) | {report.key: report}, self.keys_of(node.node_id)
+            self._of_nodes[node.node_id] = node.incarnation, {key: reports[key] for key in keys if key in reports}
+
+    def holders(self) -> list[Holder]:
+        """The roles of all machines, the coordinators first."""
+        state, silent = self._writer.state, self._beats.silent()
+        names = sorted({*state.nodes.keys(), *state.machines.keys()})
+        return [*self._coordinator_holders(), *(one for name in names for one in self._holders(name, silent))]
+
+    def coordinator_addresses(self, keys: Collection[str]) -> set[str]:
+        """Where the machines with these keys run coordinators."""
+        return {report.address for report, _ in self._of_coordinators.values() if report.key in keys}
+
+    def wake_nodes(self) -> None:
+        """End the waiting heartbeats of the nodes that have reported."""
+        for node_id in list(self._of_nodes):
+            self._beats.answer(node_id)
+            if not self.keys_of(node_id):
+                del self._of_nodes[node_id]
+
+    def _reports_of(self, node: Node) -> dict[str, KeyringReport]:
+        """By key. Those from before the node's last start may be of another machine, or of another version."""
+        incarnation, reports = self._of_nodes.get(node.node_id, (None, {}))
+        return reports if incarnation == node.incarnation else {}
+
+    def keys_of(self, node_id: NodeId) -> list[str]:
+        """The keys that a node's name has presented."""
+        return [known.key for known in machine_of(self._writer.state, node_id).keys]
+
+    def _coordinator_holders(self) -> Iterator[Holder]:
+        oldest_ms = self._clock.monotonic_ms() - _COORDINATOR_SILENT_MS
+        online = [report for report, at_ms in self._of_coordinators.values() if at_ms > oldest_ms]
+        for report in sorted(online, key=lambda report: report.address):
+            yield Holder(kind="coordinator", name=report.address, status="online", key=report.key, report=report)
+        for address in sorted(set(self._coordinators.addresses()) - {report.address for report in online}):
+            yield Holder(kind="coordinator", name=address, status="offline")
+
+    def _holders(self, node_id: NodeId, silent: frozenset[NodeId]) -> Iterator[Holder]:
+        """One for each key of a name. An online node that has not reported yet also has one without a key."""
+        state = self._writer.state
+        node, record, endpoint = state.nodes.get(node_id), machine_of(state, node_id), state.endpoints.get(node_id)
+        is_online = node is not None and node.status is not NodeStatus.OFFLINE and node_id not in silent
+        reports = self._reports_of(node) if node is not None and is_online and not record.is_banned else {}
+        holder = Holder(
+            kind="node" if is_machine(state, node_id) or self._beats.is_from_daemon(node_id) else "program",
+            name=node_id,
+            status="removed" if record.is_banned else "online" if is_online else "offline",
+            address=endpoint.tcp.address if endpoint is not None and endpoint.tcp is not None else "",
+            held_bytes=0 if node is None else node.reserved_bytes,
+        )
+        for known in record.keys:
+            one = replace(holder, key=known.key, since_ms=known.since_ms, report=reports.get(known.key))
+            yield replace(one, status="offline") if one.status == "online" and one.report is None else one
+        if not record.keys or (holder.status == "online" and not reports):
+            yield holder
