@@ -76,6 +76,42 @@ async def test_ban_keeps_out_only_weft_nodes(client, lender):
     await lender.join()
 
 
+async def is_admitted(client, name, key):
+    return (await client("GET", f"/nodes/{name}/admission?key={key.public.hex()}")).status_code == 200
+
+
+@pytest.mark.coordinator(machine_key=WRITER.public.hex())
+@pytest.mark.usefixtures("lender")
+async def test_removed_key_stays_out_under_any_name_and_gets_no_secret(client):
+    await client.ok("POST", "/secret/reports", report(OTHER))
+    await client.ok("POST", "/secret/rotation", order())
+    await client.ok("DELETE", "/nodes/a?ban=1")
+    assert not await is_admitted(client, "renamed", OTHER)
+    await FakeLender(client, "renamed").join()  # As a node of version 0.4, which does not ask first.
+    assert (await client.ok("POST", "/secret/reports", report(OTHER, "renamed")))["sealed_secret"] == ""
+    state = client.coordinator.writer.state
+    assert list(state.nodes.keys()) == []
+    assert (await client("POST", "/secret/rotation", order(serial=2))).json()["code"] == "ROTATION_REFUSED"
+    assert restore(snapshot_of(capture(state))).ledger == state.ledger
+
+    await client.ok("POST", f"/nodes/a/resume?key={SPARE[0].public.hex()}")  # New hardware takes over the name.
+    assert [await is_admitted(client, "a", key) for key in (SPARE[0], OTHER)] == [True, False]
+    await client.ok("POST", "/nodes/a/resume")
+    assert await is_admitted(client, "a", OTHER)
+
+
+@pytest.mark.coordinator(machine_key=WRITER.public.hex())
+@pytest.mark.usefixtures("lender")
+async def test_removal_spares_the_key_of_another_member_and_of_the_only_coordinator(client):
+    for name, key in [("spare", OTHER), ("head", WRITER)]:
+        await FakeLender(client, name).join()
+        await client.ok("POST", "/secret/reports", report(key, name))
+    await client.ok("POST", "/secret/reports", report(OTHER))
+    for name in ("spare", "head"):
+        await client.ok("DELETE", f"/nodes/{name}?ban=1")
+    assert [await is_admitted(client, "a", key) for key in (OTHER, WRITER)] == [True, True]
+
+
 async def test_first_key_of_a_name_outlasts_impostors_and_the_cluster(client, lender):
     assert (await client("POST", "/secret/reports", report(WRITER, signer=OTHER))).json()["code"] == "bad_signature"
     await client.ok("POST", "/secret/reports", report(OTHER))
@@ -100,8 +136,9 @@ async def test_only_a_writer_orders_a_rotation_and_only_forwards(client):
     assert await outcome(key=OTHER) == await outcome(phase=Phase.USE) == "ROTATION_REFUSED"
     assert await outcome(signer=OTHER) == "bad_signature"
     assert await outcome() == "accept"
-    sealed = [(await client.ok("POST", "/secret/reports", report(key)))["sealed_secret"] for key in (OTHER, SPARE[0])]
-    assert sealed == ["bb", ""]
+    await FakeLender(client, "clone").join()
+    reports = [report(OTHER), report(SPARE[0]), report(OTHER, "clone"), report(OTHER, node_id=None)]
+    assert [(await client.ok("POST", "/secret/reports", one))["sealed_secret"] for one in reports] == ["bb", "", "", ""]
     assert await outcome(secret_id="cc") == await outcome(nodes="ab") == "ROTATION_REFUSED"
     assert await outcome(phase=Phase.PRESENT) == await outcome() == "present"
 

@@ -4,35 +4,94 @@ import pytest
 
 from weft.api.secret import Holder, KeyringReport, SecretStatus
 from weft.cli.failure import CommandFailed
-from weft.cli.secret.recipients import choose, warnings
-from weft.model.access import fingerprint
+from weft.cli.secret.recipients import choose, remaining, remaining_steps, warnings
+from weft.model.access import Recipient, Rotation, fingerprint
 
 OWN, BOB, EVE = "a" * 64, "b" * 64, "e" * 64
 
 
-def holder(name, key, kind="node", status="online"):
-    report = KeyringReport(key=key, actor=f"weft@{name}", phase="retire", proof="")
-    return Holder(kind=kind, name=name, status=status, key=key, report=report)
+def holder(name, key, kind="node", status="online", host=None, address=""):
+    report = KeyringReport(key=key, actor=f"weft@{host or name}", phase="retire", proof="")
+    return Holder(kind=kind, name=name, status=status, key=key, report=report, address=address)
+
+
+def coordinator(host, key, status="online"):
+    return holder(f"http://{host}", key, "coordinator", status, host)
+
+
+def chosen(others, names, *, force=False):
+    return choose([holder("ada", OWN), *others], OWN, "ada", names, force=force)
+
+
+def status_of(holders, **fields):
+    return SecretStatus(rotation=None, writer="", writer_keys=[], holders=holders, **fields)
 
 
 @pytest.mark.parametrize(
-    ("other", "names", "refusal"),
+    ("others", "names", "refusal"),
     [
-        (holder(fingerprint(BOB), EVE), [fingerprint(BOB)], "neither a key nor a node"),
-        (holder("bob", EVE, "coordinator"), ["bob"], "neither a key nor a node"),
-        (holder("http://bob", BOB, "coordinator"), ["ada"], "coordinator http://bob would be locked out"),
-        (holder("old", None), [], "node old cannot receive a secret"),
+        ([holder(fingerprint(BOB), EVE)], [fingerprint(BOB)], "neither a key nor a node"),
+        ([holder("bob", EVE, "coordinator")], ["bob"], "neither a key nor a node"),
+        ([coordinator("bob", BOB)], ["ada"], "coordinator http://bob would be locked out"),
+        ([holder("old", None)], [], "node old cannot receive a secret"),
+        ([holder("bob", BOB, status="offline")], ["bob"], "bob is not responding"),
+        ([holder("bob", BOB, status="offline")], [fingerprint(BOB)], "is not responding"),
+        ([holder("bob", BOB, status="removed")], ["bob"], "bob was removed"),
+        ([holder("bob", BOB, status="offline"), holder("cyd", BOB)], ["bob"], "node cyd has its key"),
+        ([holder("bob", BOB, status="removed"), holder("cyd", BOB)], [], "removed node bob has the same key"),
     ],
 )
-def test_doubtful_choice_is_refused(other, names, refusal):
+def test_doubtful_choice_is_refused(others, names, refusal):
     with pytest.raises(CommandFailed, match=refusal):
-        choose([holder("ada", OWN), other], OWN, names, force=False)
+        chosen(others, names)
+
+
+@pytest.mark.parametrize("names", [["bob"], [fingerprint(BOB)]])
+@pytest.mark.parametrize(
+    "clone",
+    [
+        holder("cyd", BOB),
+        holder("cyd", OWN),
+        holder("cyd", BOB, host="bob", address="10.0.0.3"),
+        coordinator("cyd", BOB),
+    ],
+)
+def test_unlisted_clone_is_refused_even_with_force(clone, names):
+    with pytest.raises(CommandFailed, match="cyd has the same key as a recipient"):
+        chosen([holder("bob", BOB, address="10.0.0.2"), coordinator("bob", BOB), clone], names, force=True)
+
+
+def test_name_stands_for_all_roles_of_its_machine():
+    roles = [holder("bob", BOB, address="10.0.0.2"), holder("spare", BOB, host="bob"), coordinator("bob", BOB)]
+    assert [one.node_id for one in chosen([*roles, holder("eve", EVE)], ["bob"])] == ["ada", "bob", "spare", None]
+
+
+def test_force_leaves_out_a_silent_machine_without_choosing_its_clone():
+    others = [holder("bob", BOB, status="offline"), holder("cyd", BOB)]
+    assert [one.node_id for one in chosen(others, ["bob"], force=True)] == ["ada"]
+
+
+@pytest.mark.parametrize("names", [[], ["ada"]])
+@pytest.mark.parametrize("status", ["removed", "online"], ids=["removed by key", "removed by version 0.4"])
+def test_coordinator_of_a_removed_machine_is_left_out_without_advice(names, status):
+    others = [holder("eve", EVE, status="removed"), coordinator("eve", EVE, status)]
+    recipients = chosen(others, names)
+    assert [one.key for one in recipients] == [OWN]
+    assert list(remaining_steps(status_of(others), recipients)) == []
+
+
+def test_interrupted_rotation_drops_removed_machines_and_refuses_new_ones():
+    holders = [holder("ada", OWN), holder("bob", BOB), holder("eve", EVE, status="removed"), coordinator("eve", EVE)]
+    recipients = tuple(Recipient(node_id=name, key=key) for name, key in [("ada", OWN), ("eve", EVE), (None, EVE)])
+    begun = Rotation(serial=1, secret_id="", mac="", recipients=recipients)
+    assert remaining(holders, begun, OWN, [], force=False) == recipients[:1]
+    with pytest.raises(CommandFailed, match="cannot give the secret to bob"):
+        remaining(holders, begun, OWN, ["bob"], force=False)
 
 
 def test_clones_and_programs_that_cannot_follow_are_named():
-    holders = [holder("ada", OWN), holder("bob", BOB), holder("laptop", BOB, status="removed")]
-    borrowers = ["weft@bob", "guest@bob", None]
-    status = SecretStatus(rotation=None, writer="", writer_keys=[], holders=holders, borrowers=borrowers)
-    clone, programs = warnings(status, choose(holders, OWN, [], force=False))
+    holders = [holder("ada", OWN), holder("bob", BOB), holder("laptop", BOB, status="offline")]
+    status = status_of(holders, borrowers=["weft@bob", "guest@bob", None])
+    clone, programs = warnings(status, chosen(holders[1:], []))
     assert "node laptop has the same key" in clone
     assert [name in programs for name in ("weft@bob", "guest@bob", "0.3 or earlier")] == [False, True, True]

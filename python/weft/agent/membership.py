@@ -63,10 +63,10 @@ def leave(coordinator: CoordinatorApi, settings: NodeSettings, patience_s: float
         yield from coordinator.leave(settings.name, patience_s)
 
 
-def check_admitted(coordinator: CoordinatorApi, name: str) -> Flow[None]:
+def check_admitted(coordinator: CoordinatorApi, name: str, key: str) -> Flow[None]:
     """Raise NodeBanned while this machine must stay out."""
     with contextlib.suppress(NotFound):
-        yield from coordinator.admission(name)
+        yield from coordinator.admission(name, key)
 
 
 def _begin_incarnation(

@@ -142,7 +142,9 @@ class Agent:
 
     async def _await_admission(self, ban: NodeBanned) -> None:
         """Stay out of the cluster. Exiting would only make a supervisor start this process again."""
-        await self._leave(Holdings())  # A node that lends nothing is refused only after it has registered.
+        if self._joining:
+            self._joining = False
+            await self._leave(Holdings())  # A node that lends nothing is refused only after it has registered.
         self._status_log.remark(ban.message)
         self._announced = False
         while True:
@@ -150,7 +152,11 @@ class Agent:
             with contextlib.suppress(WeftError):
                 if self._keyring is not None:
                     await self._keyring.reload()
-                return await self._runner.ask(check_admitted(self._coordinator, self._settings.name))
+                key = await self._machine_key()
+                return await self._runner.ask(check_admitted(self._coordinator, self._settings.name, key))
+
+    async def _machine_key(self) -> str:
+        return "" if self._keyring is None else await self._keyring.machine_key()
 
     async def _run_incarnation(self, stopped: "asyncio.Future[Any]") -> None:
         """Run one incarnation, from listening to leaving."""
@@ -327,6 +333,8 @@ class Agent:
 
     async def _join_once(self, incarnation: Incarnation) -> tuple[str, Memory]:
         cluster = await self._retry(lambda: find_or_found(self._coordinator, self._settings.cluster_name))
+        if key := await self._machine_key():
+            await self._retry(lambda: check_admitted(self._coordinator, self._settings.name, key))
         memory = await self._listen(bytes.fromhex(cluster.cluster_id), incarnation)
         self._rdma = memory.rdma
         self._joining = True

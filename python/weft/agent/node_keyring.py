@@ -8,7 +8,7 @@ from weft import config
 from weft.coordinator_client.own_actor import own_actor
 from weft.dataplane.encryption import update_keyring
 from weft.keys.keeper import KeyringKeeper, Send
-from weft.keys.machine_key import open_machine_key
+from weft.keys.machine_key import open_machine_key, public_machine_key
 from weft.model.errors import Misconfigured, NotFound, WeftError
 from weft.model.ids import NodeId
 from weft.model.keyring import Keyring
@@ -32,6 +32,10 @@ class NodeKeyring:
         if self._keyring is None and (keyring := config.find_keyring(self._env)) is not None:
             self._apply(keyring)
         return self._keyring
+
+    async def machine_key(self) -> str:
+        """This machine's public key; empty if it has none yet."""
+        return await asyncio.to_thread(public_machine_key, config.keyring_directory(self._env))
 
     async def reload(self) -> None:
         """Follow the file once, while `run` does not. Raises `Misconfigured`."""

@@ -31,6 +31,7 @@ from weft.api.fields import (
 from weft.api.regions import EmptyBody
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
+from weft.model.access import KeyText
 from weft.model.commands import DescribeNode, RegisterNode
 from weft.model.endpoint import Endpoint
 from weft.model.errors import InvalidField
@@ -68,6 +69,12 @@ class RemovalQuery(msgspec.Struct, frozen=True, kw_only=True):
     ban: bool = False
 
 
+class MachineQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """`key` identifies the machine, whatever its name is."""
+
+    key: KeyText | None = None
+
+
 class NodeRemovedBody(msgspec.Struct, frozen=True, kw_only=True):
     """The node is no longer in the cluster. `banned` is present if the request asked for a ban."""
 
@@ -84,6 +91,7 @@ class NodeMemoryInfo(msgspec.Struct, frozen=True, kw_only=True):
     program that writes to it has flushed.
 
     `alone` counts, for each region, the extents that no other node has: they are lost if the node fails now.
+    `objects_alone` counts the objects of which no other node has a copy.
     """
 
     node_id: str
@@ -92,6 +100,7 @@ class NodeMemoryInfo(msgspec.Struct, frozen=True, kw_only=True):
     moving: int
     alone: dict[str, int]
     copied: int = 0
+    objects_alone: int = 0
 
 
 HostPort = Annotated[
@@ -311,7 +320,8 @@ NODES: Final[tuple[Route, ...]] = (
         operation="check_admission",
         method="GET",
         path="/nodes/{node_id}/admission",
-        summary="Succeeds unless an operator has removed the machine of this name.",
+        summary="Succeeds unless an operator has removed the machine of this name or key.",
+        query=MachineQuery,
         reply=Done,
         errors=(errors.NodeBanned, errors.NotTheWriter),
     ),
@@ -320,6 +330,7 @@ NODES: Final[tuple[Route, ...]] = (
         method="POST",
         path="/nodes/{node_id}/resume",
         summary="Resume a drained node, so that it gets work again, or let a banned one rejoin.",
+        query=MachineQuery,
         body=EmptyBody,
         reply=NodeStanding,
         errors=(*NODE_ERRORS, *WRITE_ERRORS),

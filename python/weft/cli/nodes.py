@@ -2,18 +2,23 @@
 
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 
 import click
 from msgspec import Struct
 from rich.table import Table
 
 from weft import config
+from weft.api.secret import SecretStatus
 from weft.cli.connection import json_option, with_client
 from weft.cli.failure import CommandFailed
+from weft.cli.machines import machines_of, title
 from weft.cli.output import console, format_age, format_count, new_table, print_json
+from weft.cli.protection import name_some
 from weft.cli.state_words import node_state
 from weft.client import Client, NodeMemoryInfo
+from weft.model.errors import WeftError
 from weft.model.sizes import format_size
 from weft.runtime.progress import progress_bar
 
@@ -73,6 +78,11 @@ def drain_node(node_id: str, wait: bool, client: Client, as_json: bool) -> None:
             raise CommandFailed(f"node {node_id} is still migrating its data; {undo}") from None
         if left.extents:
             raise CommandFailed(f"{_what_stays(client, left)}. Node {node_id} gets no new work; {undo}")
+        if left.objects_alone:
+            raise CommandFailed(
+                f"node {node_id} has the only copy of {format_count(left.objects_alone, 'object')}, for which no other "
+                f"node has disk space; add a machine (see `weft join`). Node {node_id} gets no new work; {undo}"
+            )
     done = "holds no data that other nodes lack; it is safe to shut down" if wait else "gets no new work"
     _print(standing, as_json, f"node {node_id} {done}; {undo}")
 
@@ -89,16 +99,20 @@ def resume_node(node_id: str, client: Client, as_json: bool) -> None:
 
 @click.command("remove")
 @click.argument("node_id")
-@click.option("--force", is_flag=True, help="Remove it even if it is running and has the only copy of region data.")
+@click.option("--force", is_flag=True, help="Remove it even if it is running and has the only copy of data.")
 @with_client
 @json_option
 def remove_node(node_id: str, force: bool, client: Client, as_json: bool) -> None:
     """Remove a node from the cluster, and keep it out; its unreplicated data is lost."""
-    if not force and _is_running(client, node_id) and (alone := client.show_node_memory(node_id=node_id).alone):
-        raise CommandFailed(
-            f"node {node_id} is running and has the only copy of extents of these regions: {_count_extents(alone)}; "
-            f"`weft node drain {node_id} --wait` migrates them, and --force discards them"
-        )
+    if not force and _is_running(client, node_id):
+        held = client.show_node_memory(node_id=node_id)
+        losses = [f"extents of these regions: {_count_extents(held.alone)}"] if held.alone else []
+        losses += [format_count(held.objects_alone, "object")] if held.objects_alone else []
+        if losses:
+            raise CommandFailed(
+                f"node {node_id} is running and has the only copy of {', and of '.join(losses)}; "
+                f"`weft node drain {node_id} --wait` migrates them, and --force discards them"
+            )
     removed = client.remove_node(node_id=node_id, ban=True)
     sequel = (
         f"It stays out until `weft up --join` runs there, or `weft node resume {node_id}` here."
@@ -111,6 +125,32 @@ def remove_node(node_id: str, force: bool, client: Client, as_json: bool) -> Non
         f"node {node_id} was removed; the cluster has {format_count(removed.remaining_nodes, 'node')}\n{sequel}\n"
         "It still has its credentials: only `weft secret rotate` locks out a hostile machine.",
     )
+    with suppress(WeftError):  # The removal has succeeded, and a coordinator of version 0.3 knows no keys.
+        for line in _other_roles(client.show_secret_status(), node_id):
+            click.echo(line, err=as_json)
+
+
+def _other_roles(status: SecretStatus, node_id: str) -> Iterator[str]:
+    """What still runs with the key of a removed node."""
+    for machine in machines_of(status.holders).values():
+        if not any(one.name == node_id for one in machine.nodes):
+            continue
+        # Only members have an address.
+        if nodes := [title(one) for one in machine.nodes if one.status != "removed" and one.address]:
+            yield (
+                f"But {name_some(nodes)} has the same key, and stays: it is the same machine, or a clone. To keep "
+                "that machine out, remove that node too."
+            )
+            continue
+        for one in machine.coordinators:
+            role = "the writer" if one.name == status.writer else "a follower"
+            if one.status == "removed":
+                yield (
+                    f"Its machine still runs the coordinator {one.name}, {role}, which can control the cluster until "
+                    "the secret is rotated. Stop Weft there, rotate, and replace the journal's credentials."
+                )
+            else:
+                yield f"Its machine still runs the coordinator {one.name}, {role}, which stays."
 
 
 def _is_running(client: Client, node_id: str) -> bool:
@@ -135,7 +175,7 @@ def _wait_until_moved(client: Client, node_id: str) -> NodeMemoryInfo:
                 click.echo(f"copied; {node_id} keeps it until its writers flush", err=True)
     while client.list_objects(limit=1).under_replicated:
         time.sleep(_LOOK_S)
-    return held
+    return client.show_node_memory(node_id=node_id)
 
 
 def _what_stays(client: Client, left: NodeMemoryInfo) -> str:

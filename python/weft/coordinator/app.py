@@ -149,7 +149,7 @@ class Coordinator:
         self.coordinators = CoordinatorHandlers(self.writer, clock, address)
         self._follow_nodes()
         peers = () if committee is None else tuple(map(redact, committee.peers))
-        self._machines = Machines(self.writer, self._beats, self.coordinators, clock)
+        self._machines = Machines(self.writer, self._beats, self.coordinators, clock, machine_key)
         self.rotation = SecretHandlers(self.writer, self._machines, self.coordinators, clock, peers)
         self._receipts = self._sign_receipts(committee, address)
         self._acknowledgement = availability.acknowledgement
@@ -265,7 +265,7 @@ class Coordinator:
             cluster_name,
         )
         self.take_local_pools = self._pools.take_local_pools
-        self._nodes = NodeHandlers(writer, beats, observations, self._node_events, cluster_name)
+        self._nodes = NodeHandlers(writer, beats, observations, self._node_events, cluster_name, self._machines)
 
     def _keep_copies(self) -> None:
         """What repairs objects, moves and copies extents, and records what time has changed."""
@@ -600,7 +600,17 @@ class Coordinator:
             NameHandlers(writer, self.object_repair),
             ObjectHandlers(writer, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
-            RegionHandlers(writer, beats, self._lapsed, reachability, faults, self._extents, changes, self._heat),
+            RegionHandlers(
+                writer,
+                beats,
+                self._lapsed,
+                reachability,
+                faults,
+                self._extents,
+                changes,
+                self._heat,
+                self.object_repair,
+            ),
             RangeHandlers(writer),
             *(layers, receipts, caches, self._overview, self.coordinators, self.rotation),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),

@@ -10,7 +10,7 @@ from weft.api.secret import Holder, KeyringReport
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.writer import Writer
-from weft.core.access import machine_of
+from weft.core.access import keys_of, machine_of, removed_keys
 from weft.core.node import is_machine
 from weft.model.constants import COORDINATORS_MAX
 from weft.model.ids import Incarnation, NodeId
@@ -29,27 +29,34 @@ class Machines:
     _beats: Heartbeats
     _coordinators: CoordinatorHandlers
     _clock: Clock
+    _own_key: str | None
 
     def __post_init__(self) -> None:
         self._of_nodes: dict[NodeId, tuple[Incarnation | None, dict[str, KeyringReport]]] = {}
         self._of_coordinators: dict[str, tuple[KeyringReport, int]] = {}
+        """By address, because clones share a key."""
 
     def take_report(self, report: KeyringReport) -> None:
         """Keep an authentic report."""
         if report.node_id is None:
-            self._of_coordinators.pop(report.key, None)
-            self._of_coordinators[report.key] = report, self._clock.monotonic_ms()
+            self._of_coordinators.pop(report.address, None)
+            self._of_coordinators[report.address] = report, self._clock.monotonic_ms()
             if len(self._of_coordinators) > COORDINATORS_MAX:
                 del self._of_coordinators[next(iter(self._of_coordinators))]
         elif (node := self._writer.state.nodes.get(NodeId(report.node_id))) is not None:
-            reports, keys = self._reports_of(node) | {report.key: report}, self.keys_of(node.node_id)
+            reports, keys = self._reports_of(node) | {report.key: report}, keys_of(self._writer.state, node.node_id)
             self._of_nodes[node.node_id] = node.incarnation, {key: reports[key] for key in keys if key in reports}
 
     def holders(self) -> list[Holder]:
         """The roles of all machines, the coordinators first."""
         state, silent = self._writer.state, self._beats.silent()
-        names = sorted({*state.nodes.keys(), *state.machines.keys()})
-        return [*self._coordinator_holders(), *(one for name in names for one in self._holders(name, silent))]
+        names, removed = sorted({*state.nodes.keys(), *state.machines.keys()}), removed_keys(state)
+        roles = [*self._coordinator_holders(), *(one for name in names for one in self._holders(name, silent))]
+        return [replace(one, status="removed") if one.key in removed else one for one in roles]
+
+    def only_coordinator_key(self) -> str | None:
+        """This machine's key, if the cluster has no other coordinator."""
+        return self._own_key if len(self._coordinator_holders()) <= 1 else None
 
     def coordinator_addresses(self, keys: Collection[str]) -> set[str]:
         """Where the machines with these keys run coordinators."""
@@ -59,7 +66,7 @@ class Machines:
         """End the waiting heartbeats of the nodes that have reported."""
         for node_id in list(self._of_nodes):
             self._beats.answer(node_id)
-            if not self.keys_of(node_id):
+            if not keys_of(self._writer.state, node_id):
                 del self._of_nodes[node_id]
 
     def _reports_of(self, node: Node) -> dict[str, KeyringReport]:
@@ -67,17 +74,20 @@ class Machines:
         incarnation, reports = self._of_nodes.get(node.node_id, (None, {}))
         return reports if incarnation == node.incarnation else {}
 
-    def keys_of(self, node_id: NodeId) -> list[str]:
-        """The keys that a node's name has presented."""
-        return [known.key for known in machine_of(self._writer.state, node_id).keys]
-
-    def _coordinator_holders(self) -> Iterator[Holder]:
+    def _coordinator_holders(self) -> list[Holder]:
+        """One for each address. The earlier address of a coordinator that has moved is left out."""
         oldest_ms = self._clock.monotonic_ms() - _COORDINATOR_SILENT_MS
-        online = [report for report, at_ms in self._of_coordinators.values() if at_ms > oldest_ms]
-        for report in sorted(online, key=lambda report: report.address):
-            yield Holder(kind="coordinator", name=report.address, status="online", key=report.key, report=report)
-        for address in sorted(set(self._coordinators.addresses()) - {report.address for report in online}):
-            yield Holder(kind="coordinator", name=address, status="offline")
+        online = {address: report for address, (report, at_ms) in self._of_coordinators.items() if at_ms > oldest_ms}
+        holders = [
+            Holder(kind="coordinator", name=address, status="online", key=report.key, report=report)
+            for address, report in sorted(online.items())
+        ]
+        running = {report.key for report in online.values()}
+        for address in sorted(set(self._coordinators.addresses()) - online.keys()):
+            key = self._of_coordinators[address][0].key if address in self._of_coordinators else None
+            if key not in running:
+                holders.append(Holder(kind="coordinator", name=address, status="offline", key=key))
+        return holders
 
     def _holders(self, node_id: NodeId, silent: frozenset[NodeId]) -> Iterator[Holder]:
         """One for each key of a name. An online node that has not reported yet also has one without a key."""

@@ -166,13 +166,13 @@ class CoordinatorApi:
         """Send a heartbeat and wait for news about what the node should hold."""
         return self._ask("beat", BeatReply, patience_s, node_id, body=body, wait_ms=body.wait_ms)
 
-    def admission(self, node_id: str) -> Flow[Done]:
+    def admission(self, node_id: str, key: str = "") -> Flow[Done]:
         """Raises NodeBanned if an operator has removed this machine."""
-        return self._ask("check_admission", Done, None, node_id)
+        return self._ask("check_admission", Done, None, node_id, query=_given(key=key))
 
-    def resume(self, node_id: str) -> Flow[NodeStanding]:
-        """Lift a node's ban, or end its drain."""
-        return self._ask("resume_node", NodeStanding, None, node_id, body={})
+    def resume(self, node_id: str, key: str = "") -> Flow[NodeStanding]:
+        """Lift a node's ban, or end its drain. With `key`, other machines of that name stay out."""
+        return self._ask("resume_node", NodeStanding, None, node_id, body={}, query=_given(key=key))
 
     def report_keyring(self, report: KeyringReport) -> Flow[KeyringTarget]:
         """Present a node's machine key, and learn its next step in a rotation of the secret."""

@@ -7,7 +7,7 @@ node. A new description replaces these fields and leaves the others.
 
 import msgspec
 
-from weft.core.access import check_admitted, machine_of, record_node_key
+from weft.core.access import check_admitted, keys_of, machine_of, names_of, readmission, record_node_key, removed_keys
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import lose_holdings, mark_endpoints_changed
 from weft.core.object import lose_replicas
@@ -35,7 +35,6 @@ from weft.model.events import (
     Event,
     LendingChanged,
     MachineBanned,
-    MachineReadmitted,
     NodeAppeared,
     NodeDescribed,
     NodeDrained,
@@ -123,8 +122,8 @@ def decide_drain_node(view: View, command: DrainNode, context: DecisionContext) 
 
 def decide_resume_node(view: View, command: ResumeNode, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
     """End a node's drain, so that it gets work again, or a machine's ban."""
-    if machine_of(view, command.node_id).is_banned:
-        return (MachineReadmitted(node_id=command.node_id),)
+    if readmitted := readmission(view, command.node_id, command.key or None):
+        return readmitted
     node = existing_node(view, command.node_id)
     return (NodeResumed(node_id=node.node_id),) if node.drained else ()
 
@@ -143,18 +142,36 @@ def decide_remove_node(view: View, command: RemoveNode, context: DecisionContext
 
 
 def decide_ban_machine(view: View, command: BanMachine, _: DecisionContext) -> tuple[Event, ...]:
-    """Remove a node, and keep it out if it is a machine."""
+    """Remove a node, and keep it out if it is a machine.
+
+    Its key stays out under every name, unless another member has it too: a second node of that machine, or a clone.
+    """
     node_id = command.node_id
     if not is_machine(view, node_id):
         return (NodeRemoved(node_id=existing_node(view, node_id).node_id),)
-    banned = () if machine_of(view, node_id).is_banned else (MachineBanned(node_id=node_id),)
+    removed = removed_keys(view)
+    keys = tuple(
+        key
+        for key, names in names_of(view, keys_of(view, node_id)).items()
+        if key != command.spared_key
+        and key not in removed
+        and all(one == node_id or one not in view.nodes for one in names)
+    )
+    is_new = keys or not machine_of(view, node_id).is_banned
+    banned = (MachineBanned(node_id=node_id, keys=keys or msgspec.UNSET),) if is_new else ()
     return (*banned, NodeRemoved(node_id=node_id)) if node_id in view.nodes else banned
 
 
 def decide_present_key(view: View, command: PresentKey, context: DecisionContext) -> tuple[Event, ...]:
-    """Record a key that is new for a node's name. It replaces none: the operator decides which one to trust."""
+    """Record a key that is new for a node's name. It replaces none: the operator decides which one to trust.
+
+    A removed machine that has joined under another name is removed again, unless that name is also another machine's.
+    """
     node_id = existing_node(view, command.node_id).node_id
-    if any(known.key == command.key for known in machine_of(view, node_id).keys):
+    known, removed = keys_of(view, node_id), removed_keys(view)
+    if command.key in removed and all(key in removed for key in known):
+        return MachineBanned(node_id=node_id), NodeRemoved(node_id=node_id)
+    if command.key in known:
         return ()
     if node_id not in view.machines and len(view.machines) >= MACHINES_MAX:
         raise InvalidField(f"{MACHINES_MAX} machines have keys; a rotation forgets those that have left", field="key")

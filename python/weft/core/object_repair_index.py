@@ -125,6 +125,21 @@ class Replication:
         """The objects that a node holds, or took along when it left the cluster, according to the log."""
         return self._held.get(node_id, ())
 
+    def count_alone(self, node_id: NodeId) -> int:
+        """The number of objects of which this node has the only copy that is online."""
+        rows = (self._rows[object_hash] for object_hash in self.held_by(node_id))
+        return sum(
+            not found.deleting
+            and node_id in found.replicas
+            and not any(other in self._nodes for other in found.replicas if other != node_id)
+            for found in rows
+        )
+
+    def count_unavailable(self, looked_at_max: int) -> int:
+        """How many of the first absent objects had a copy. The others are still being uploaded."""
+        rows = (self._rows[object_hash] for object_hash in islice(self._absent.after(""), looked_at_max))
+        return sum(bool(found.replicas or found.left) for found in rows)
+
     def count(self, need: Need) -> int:
         """The number of objects with this need."""
         return self._counts[need]

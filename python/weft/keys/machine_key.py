@@ -2,6 +2,7 @@
 
 import secrets
 import stat
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +23,14 @@ def read_machine_key(directory: Path) -> SigningKey | None:
         return SigningKey(bytes.fromhex(config.read_text(path, _VARIABLE, is_private=True)), Domain.MACHINE)
     except ValueError:
         raise Misconfigured(f"{path} is damaged; delete it, and restart Weft", variable=_VARIABLE) from None
+
+
+def public_machine_key(directory: Path | None) -> str:
+    """The public key in hex; empty if there is none, or it cannot be read."""
+    with suppress(Misconfigured, OSError):
+        if directory is not None and (key := read_machine_key(directory)) is not None:
+            return key.public.hex()
+    return ""
 
 
 def open_machine_key(directory: Path) -> SigningKey | None:

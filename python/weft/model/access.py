@@ -46,6 +46,13 @@ class MachineRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     is_banned: bool = False
 
 
+class RemovedKey(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """The key of a machine that an operator has removed, and the name that it had then."""
+
+    key: KeyText
+    node_id: NodeId
+
+
 class Recipient(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A node, or without a `node_id` a coordinator, with the key of its data directory."""
 
@@ -71,8 +78,10 @@ class Access(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """`writer_keys` have begun a term, which the secret alone cannot do. Only they may rotate the secret.
 
     A coordinator must not run with a secret below `serial_min`.
+    `removed_keys` stay out under any name, and get no secret.
     """
 
     writer_keys: tuple[KeyText, ...] = ()
     rotation: Rotation | None = None
     serial_min: int = 0
+    removed_keys: tuple[RemovedKey, ...] | msgspec.UnsetType = msgspec.UNSET

@@ -80,9 +80,10 @@ class DrainNode(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class ResumeNode(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Give a drained node work again, or let a removed machine join again."""
+    """Give a drained node work again, or let a removed machine join again: the one with `key`, or all of this name."""
 
     node_id: NodeId
+    key: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class PurgeNode(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -379,9 +380,13 @@ class LeaveRange(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class BanMachine(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Remove a node. If it is a `weft node`, keep it out, even if it has left already."""
+    """Remove a node. If it is a `weft node`, keep it out, even if it has left already.
+
+    `spared_key` is not removed with it, because the cluster cannot do without that machine.
+    """
 
     node_id: NodeId
+    spared_key: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class PresentKey(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -359,15 +359,17 @@ class RangeLeft(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class MachineBanned(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An operator removed a machine. Its node does not rejoin by itself."""
+    """An operator removed a machine. Its node does not rejoin by itself, and neither do `keys` under another name."""
 
     node_id: NodeId
+    keys: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class MachineReadmitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A removed machine may join again."""
+    """A removed machine may join again: under this name, and with these keys."""
 
     node_id: NodeId
+    keys: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class RotationAdvanced(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -1,10 +1,10 @@
 """`weft secret status|rotate|show|set|token`."""
 
 import os
+import secrets
 import sys
 import time
 from collections.abc import Collection, Sequence
-from typing import Final
 
 import click
 from msgspec.structs import replace
@@ -13,19 +13,18 @@ from weft import config
 from weft.api.secret import Holder, SecretStatus
 from weft.cli.connection import json_option, with_client
 from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.machines import title
 from weft.cli.output import console, new_table, print_json
-from weft.cli.secret.recipients import as_recipient, choose, is_keyless, named_keys, remaining_steps, title, warnings
-from weft.cli.secret.rotation import POLL_S, Rotator, new_secret, unfinished_rotation
+from weft.cli.secret.recipients import as_recipient, remaining_steps, warnings
+from weft.cli.secret.rotation import Rotator, plan_rotation, read_status, settled_status
 from weft.client import Client
+from weft.coordinator_client.own_actor import own_actor
+from weft.coordinator_client.system_clock import SyncSystemClock
 from weft.dataplane.encryption import requires_encryption
 from weft.keys.machine_key import read_machine_key
-from weft.model.access import Recipient, Rotation, fingerprint
-from weft.model.errors import RouteNotFound
+from weft.model.access import Recipient, fingerprint
 from weft.model.grant import read_only_token
-from weft.model.keyring import Phase, serial_of
-
-_REPORTS_S: Final = 12.0
-"""How long running machines may take to report to a writer that has just started: the longest heartbeat interval."""
+from weft.model.keyring import RANDOM_BYTES, Phase, serial_of
 
 
 @click.group()
@@ -39,12 +38,12 @@ def secret() -> None:
 def show_status(client: Client, as_json: bool) -> None:
     """Show this machine's key, and the machines that hold the secret."""
     if as_json:
-        print_json(_read_status(client))
+        print_json(read_status(client))
         return
     # First, because it must be available when the coordinator is not.
     key = read_machine_key(config.joined_directory(os.environ))
     click.echo("this machine has no key" if key is None else f"this machine's key is {fingerprint(key.public.hex())}")
-    status = _read_status(client)
+    status = read_status(client)
     _print_holders(status.holders)
     if status.rotation is not None and not status.rotation.is_complete:
         click.echo("a rotation is incomplete, and the old secret may still work; `weft secret rotate` completes it")
@@ -53,7 +52,9 @@ def show_status(client: Client, as_json: bool) -> None:
 @secret.command()
 @click.option("--to", metavar="MACHINES", help="Only these get it, without asking: nodes or keys, separated by commas.")
 @click.option("--yes", "-y", is_flag=True, help="Trust every online machine without asking. After a leak, use --to.")
-@click.option("--force", is_flag=True, help="Lock out running nodes even if they hold memory or are too old.")
+@click.option(
+    "--force", is_flag=True, help="Lock out machines even if they hold memory, are too old, or are listed but offline."
+)
 @click.option(
     "--timeout", default=60.0, type=click.FloatRange(1, 86_400), show_default=True, help="Seconds for each phase."
 )
@@ -66,20 +67,24 @@ def rotate(to: str | None, yes: bool, force: bool, timeout: float, client: Clien
     names = [] if to is None else to.replace(",", " ").split()
     if to is not None and not names:
         raise click.UsageError("--to is empty; list the machines that get the new secret")
-    status, directory = _settled_status(client), config.joined_directory(os.environ)
+    clock = SyncSystemClock()
+    status, directory = settled_status(client, clock), config.joined_directory(os.environ)
     key, keyring = read_machine_key(directory), config.read_keyring(directory, config.require_secret(os.environ))
-    if key is None or key.public.hex() not in status.writer_keys:
-        raise CommandFailed(
-            f"run this on the machine of the coordinator {status.writer}, as root or its user, with its WEFT_DATA_DIR"
-        )
-    if (begun := unfinished_rotation(status, keyring)) is not None:
-        recipients, new = _remaining(status, begun, key.public.hex(), names), keyring.newest
+    own_key, own_host = "" if key is None else key.public.hex(), own_actor().rpartition("@")[2]
+    random = secrets.token_bytes(RANDOM_BYTES)
+    recipients, new, begun = plan_rotation(status, keyring, own_key, own_host, names, random, force=force)
+    assert key is not None, "a machine without a key has never been the writer"
+    if begun is not None:
+        click.echo("completing the interrupted rotation")
+        if recipients != begun.recipients:
+            click.echo(
+                "Machines that are left out now may have the new secret already. To lock them out, rotate again."
+            )
     else:
-        recipients, new = choose(status.holders, key.public.hex(), names, force=force), new_secret(status, keyring)
         _show_plan(status, set(recipients), is_encrypted=requires_encryption(keyring.current))
         if not (names or yes):
             _confirm()
-    rotator = Rotator(client, key, keyring.current, new, timeout, click.echo)
+    rotator = Rotator(client, key, keyring.current, new, timeout, click.echo, clock)
     last = rotator.run(recipients, Phase.ACCEPT if begun is None else begun.phase)
     # The writer has forgotten the coordinators that were down.
     status = replace(last, holders=[*last.holders, *(one for one in status.holders if one.kind == "coordinator")])
@@ -124,35 +129,6 @@ def token(read_only: bool) -> None:
         if (found := config.client_token(os.environ)) is None:
             raise CommandFailed("this user has no secret and no token; run this on a machine of the cluster")
     click.echo(read_only_token(found) if read_only else found)
-
-
-def _read_status(client: Client) -> SecretStatus:
-    try:
-        return client.show_secret_status()
-    except RouteNotFound:
-        raise CommandFailed("the coordinator is version 0.3 or earlier; upgrade it. Nothing was changed") from None
-
-
-def _settled_status(client: Client) -> SecretStatus:
-    """The status, once every machine that may be running has had the time to report."""
-    ends_s = time.monotonic() + _REPORTS_S
-    while True:
-        status = _read_status(client)
-        is_awaited = any(is_keyless(one) or (one.kind, one.key) == ("coordinator", None) for one in status.holders)
-        if not is_awaited or time.monotonic() >= ends_s:
-            return status
-        time.sleep(POLL_S)
-
-
-def _remaining(status: SecretStatus, begun: Rotation, own_key: str, names: Sequence[str]) -> tuple[Recipient, ...]:
-    """The recipients of an interrupted rotation, without those that the operator has given up since."""
-    click.echo("completing the interrupted rotation")
-    keys = named_keys(status.holders, names) | {own_key} if names else {one.key for one in begun.recipients}
-    removed = {one.name for one in status.holders if one.status == "removed"}
-    kept = tuple(one for one in begun.recipients if one.key in keys and one.node_id not in removed)
-    if kept != begun.recipients:
-        click.echo("Machines that are left out now may have the new secret already. To lock them out, rotate again.")
-    return kept
 
 
 def _show_plan(status: SecretStatus, recipients: Collection[Recipient], *, is_encrypted: bool) -> None:

@@ -5,27 +5,28 @@ run continues where this one was killed. If the secret has not reached this mach
 """
 
 import hmac
-import secrets
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from weft.api.secret import Holder, RotationOrder, SecretStatus
 from weft.cli.failure import CommandFailed
 from weft.cli.protection import name_some
-from weft.cli.secret.recipients import as_recipient
+from weft.cli.secret.recipients import as_recipient, choose, is_keyless, remaining
 from weft.client import Client
+from weft.coordinator_client.interfaces import SyncClock
 from weft.keys.messages import phase_proof, recipients_mac, seal_successor, sign
 from weft.model.access import Recipient, Rotation, fingerprint
-from weft.model.errors import Failed
-from weft.model.keyring import RANDOM_BYTES, Keyring, Phase, secret_id, serial_of, successor
+from weft.model.errors import Failed, RouteNotFound
+from weft.model.keyring import Keyring, Phase, secret_id, serial_of, successor
 from weft.receipts import SigningKey
 from weft.receipts.publisher_key import PublisherKey
 
-POLL_S: Final = 0.25
+_POLL_S: Final = 0.25
+_REPORTS_S: Final = 12.0
+"""How long running machines may take to report to a writer that has just started: the longest heartbeat interval."""
 _PROGRAMS_S: Final = 1.5
 """Programs confirm nothing. They read their machine's keyring at least once a second, or before their next request."""
 _DONE: Final = {
@@ -36,7 +37,66 @@ _DONE: Final = {
 }
 
 
-def unfinished_rotation(status: SecretStatus, keyring: Keyring) -> Rotation | None:
+class Plan(NamedTuple):
+    """Who gets the secret `new`. `begun` is the interrupted rotation that this one completes, if any."""
+
+    recipients: tuple[Recipient, ...]
+    new: bytes
+    begun: Rotation | None
+
+
+def read_status(client: Client) -> SecretStatus:
+    """The holders of the secret. Raises CommandFailed if the coordinator is too old to know them."""
+    try:
+        return client.show_secret_status()
+    except RouteNotFound:
+        raise CommandFailed("the coordinator is version 0.3 or earlier; upgrade it. Nothing was changed") from None
+
+
+def settled_status(client: Client, clock: SyncClock) -> SecretStatus:
+    """The status, once every machine that may be running has had the time to report."""
+    ends_s = clock.now_s() + _REPORTS_S
+    while True:
+        status = read_status(client)
+        is_awaited = any(
+            is_keyless(one) or (one.kind, one.status) == ("coordinator", "offline") for one in status.holders
+        )
+        if not is_awaited or clock.now_s() >= ends_s:
+            return status
+        clock.sleep(_POLL_S)
+
+
+def plan_rotation(
+    status: SecretStatus,
+    keyring: Keyring,
+    own_key: str,
+    own_host: str,
+    names: Collection[str],
+    random: bytes,
+    *,
+    force: bool,
+) -> Plan:
+    """What the machine with this keyring and key does for `--to NAMES`, or for all. Raises CommandFailed."""
+    removed = [one for one in status.holders if one.kind == "coordinator" and one.status == "removed"]
+    if own_key in {one.key for one in removed}:
+        raise CommandFailed(
+            "this machine was removed; run this on the machine of another coordinator, or `weft node resume` first"
+        )
+    if own_key not in status.writer_keys:
+        raise CommandFailed(
+            f"the writer, {status.writer}, is on a removed machine; stop Weft there or disconnect it, and run this "
+            "on the machine of the coordinator that takes over"
+            if status.writer in {one.name for one in removed}
+            else f"run this on the machine of the coordinator {status.writer}, as root or its user, with its "
+            "WEFT_DATA_DIR"
+        )
+    if (begun := _unfinished_rotation(status, keyring)) is not None:
+        return Plan(remaining(status.holders, begun, own_key, names, force=force), keyring.newest, begun)
+    recipients = choose(status.holders, own_key, own_host, names, force=force)
+    return Plan(recipients, _new_secret(status, keyring, random), None)
+
+
+def _unfinished_rotation(status: SecretStatus, keyring: Keyring) -> Rotation | None:
     """The rotation that this machine can complete. Raises CommandFailed if its recipients are not authentic."""
     last = status.rotation
     if last is None or last.is_complete or last.secret_id != secret_id(keyring.newest):
@@ -46,10 +106,10 @@ def unfinished_rotation(status: SecretStatus, keyring: Keyring) -> Rotation | No
     return last
 
 
-def new_secret(status: SecretStatus, keyring: Keyring) -> bytes:
-    """A random successor of the current secret."""
+def _new_secret(status: SecretStatus, keyring: Keyring, random: bytes) -> bytes:
+    """A successor of the current secret."""
     serial = 1 + max(serial_of(keyring.newest), status.rotation.serial if status.rotation else 0)
-    return successor(keyring.current, PublisherKey(keyring).namespace, serial, secrets.token_bytes(RANDOM_BYTES))
+    return successor(keyring.current, PublisherKey(keyring).namespace, serial, random)
 
 
 @dataclass(repr=False)
@@ -62,6 +122,7 @@ class Rotator:
     new: bytes
     timeout_s: float
     say: Callable[[str], None]
+    clock: SyncClock
 
     def run(self, recipients: tuple[Recipient, ...], first: Phase) -> SecretStatus:
         """Complete the rotation. Returns the last status that lists the machines left out. Raises CommandFailed."""
@@ -70,14 +131,14 @@ class Rotator:
         for number, phase in enumerate(Phase, 1):
             if phase.has_reached(first):
                 status = self._order(rotation := replace(rotation, phase=phase), recipients)
-                time.sleep(_PROGRAMS_S)
+                self.clock.sleep(_PROGRAMS_S)
                 self.say(f"{number}/{len(Phase)}: {_DONE[phase]}")
         self._order(replace(rotation, is_complete=True), ())
         return status
 
     def _order(self, rotation: Rotation, waiting: Sequence[Recipient]) -> SecretStatus:
         """Repeat an order until these recipients have confirmed it, because a new writer does not know it."""
-        ends_s = time.monotonic() + self.timeout_s
+        ends_s = self.clock.now_s() + self.timeout_s
         while True:
             keys = {one.key for one in waiting if rotation.phase is Phase.ACCEPT}
             sealed = {key: seal_successor(self.new, self.old, key) for key in keys}
@@ -94,11 +155,11 @@ class Rotator:
                     f"{name_some(list(map(_name, waiting)))} did not confirm. Start Weft there and check its log, or "
                     "leave it out with --to or `weft node remove`"
                 )
-            if time.monotonic() >= ends_s:
+            if self.clock.now_s() >= ends_s:
                 raise CommandFailed(
                     f"the rotation is incomplete, and the old secret may still work: {obstacle}. Then run this again"
                 )
-            time.sleep(POLL_S)
+            self.clock.sleep(_POLL_S)
 
     def _has_confirmed(self, holder: Holder, phase: Phase) -> bool:
         report, recipient = holder.report, as_recipient(holder)

@@ -12,6 +12,7 @@ from weft import config
 from weft.cli.up.lock import running_node
 from weft.client import connect as connect_to
 from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address
+from weft.keys.machine_key import public_machine_key
 from weft.model.errors import Misconfigured, NodeBanned, NotFound, Unauthorized, WeftError
 from weft.model.url_redaction import redact
 
@@ -60,23 +61,23 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
         if failure is not None:
             click.echo("That coordinator is not responding. The node joins as soon as it does.")
             return
-        _warn_if_unreachable(settings.coordinator, name)
+        _warn_if_unreachable(directory, settings.coordinator, name)
         click.echo("`weft status` shows the cluster, and `weft down` leaves it.")
         return
     click.echo(f"weft is up: node {name}, and the cluster's coordinator at {settings.url}")
-    _warn_if_unreachable(settings.url, name)
+    _warn_if_unreachable(directory, settings.url, name)
     for line in ["", *invitation_lines(directory, settings), ""]:
         click.echo(line)
     click.echo("`weft status` shows the cluster, and `weft down` stops Weft on this machine.")
 
 
-def _warn_if_unreachable(url: str, name: str) -> None:
+def _warn_if_unreachable(directory: Path, url: str, name: str) -> None:
     """Say what keeps others from this machine's memory. Waits a moment for another node to try."""
     ends_at, since = time.monotonic() + _TRIED_S, float("inf")
     with connect_to(url, patience_s=_LOOK_S) as cluster, suppress(WeftError):
         try:
             with suppress(NotFound):
-                cluster.ask(cluster.coordinator.admission(name))
+                cluster.ask(cluster.coordinator.admission(name, public_machine_key(directory)))
         except NodeBanned as ban:
             click.echo(f"But {ban.message}.")
             return

@@ -8,6 +8,7 @@ from weft import config
 from weft.cli.up.joining import check_invitation
 from weft.cli.up.lock import running_node
 from weft.client import connect
+from weft.keys.machine_key import public_machine_key
 from weft.model.errors import NodeBanned, Unauthorized, WeftError
 
 _PATIENCE_S: Final = 5.0
@@ -19,12 +20,13 @@ def readmit(directory: Path, invited: config.Invitation, name: str | None) -> No
     Nothing changes unless the coordinator accepts the secret. Raises CommandFailed if it refuses it.
     """
     name = name or running_node(directory, config.read_machine(directory) or config.MachineSettings())
+    key = public_machine_key(directory)
     try:
         with connect(invited.url, secret=invited.secret, patience_s=_PATIENCE_S) as cluster:
             try:
-                cluster.ask(cluster.coordinator.admission(name))
+                cluster.ask(cluster.coordinator.admission(name, key))
             except NodeBanned:
-                cluster.ask(cluster.coordinator.resume(name))
+                cluster.ask(cluster.coordinator.resume(name, key))
     except Unauthorized:
         check_invitation(invited)  # It explains the refusal, also to a machine that has joined with this secret.
     except WeftError:

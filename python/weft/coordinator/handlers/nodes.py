@@ -21,6 +21,7 @@ from weft.api.nodes import (
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
+from weft.coordinator.machines import Machines
 from weft.coordinator.writer.writer import Writer
 from weft.core.access import check_admitted, machine_of
 from weft.core.node import existing_node
@@ -41,6 +42,7 @@ class NodeHandlers:
     _observations: NodeObservations
     _node_events: NodeEventLog
     _cluster_name: str
+    _machines: Machines
 
     async def register_node(self, call: Call) -> NodeJoined:
         """POST /nodes."""
@@ -51,7 +53,8 @@ class NodeHandlers:
     async def remove_node(self, call: Call) -> NodeRemovedBody:
         """DELETE /nodes/{node_id}."""
         node_id = parse_node_id(call.path["node_id"])
-        await self._writer.submit((BanMachine if call.query.ban else RemoveNode)(node_id=node_id), call.cause)
+        ban = BanMachine(node_id=node_id, spared_key=self._machines.only_coordinator_key() or UNSET)
+        await self._writer.submit(ban if call.query.ban else RemoveNode(node_id=node_id), call.cause)
         state = self._writer.state
         banned = machine_of(state, node_id).is_banned if call.query.ban else UNSET
         return NodeRemovedBody(node_id=spell_node_id(node_id), remaining_nodes=len(state.nodes), banned=banned)
@@ -100,13 +103,13 @@ class NodeHandlers:
 
     async def check_admission(self, call: Call) -> Done:
         """GET /nodes/{node_id}/admission."""
-        check_admitted(self._writer.state, parse_node_id(call.path["node_id"]))
+        check_admitted(self._writer.state, parse_node_id(call.path["node_id"]), call.query.key)
         return Done()
 
     async def resume_node(self, call: Call) -> NodeStanding:
         """POST /nodes/{node_id}/resume."""
         node_id = parse_node_id(call.path["node_id"])
-        await self._writer.submit(ResumeNode(node_id=node_id), call.cause)
+        await self._writer.submit(ResumeNode(node_id=node_id, key=call.query.key or UNSET), call.cause)
         if node_id not in self._writer.state.nodes:
             return NodeStanding(node_id=spell_node_id(node_id), status="gone")
         return self._standing(node_id)

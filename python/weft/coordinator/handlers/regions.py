@@ -13,6 +13,7 @@ from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
 from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.extent_replicas import Extents
+from weft.coordinator.scheduling.object_repair import ObjectRepair
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
 from weft.core.cluster import existing_cluster
@@ -44,6 +45,7 @@ class RegionHandlers:
     _extents: Extents
     _changes: Changes
     _heat: PageHeat
+    _repair: ObjectRepair
 
     async def plan_region(self, call: Call) -> RegionInfo:
         """POST /regions."""
@@ -131,6 +133,7 @@ class RegionHandlers:
             moving=held.movable,
             alone=dict(held.alone),
             copied=held.copied,
+            objects_alone=self._repair.replication.count_alone(node.node_id),
         )
 
     async def seal_region(self, call: Call) -> RegionInfo:

@@ -13,8 +13,9 @@ from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.liveness.recent_borrowers import RecentBorrowers
 from weft.coordinator.machines import Machines
 from weft.coordinator.writer.writer import Writer
-from weft.core.access import access_of
+from weft.core.access import access_of, keys_of, machine_of, names_of, removed_keys
 from weft.keys.messages import check_signature
+from weft.model.access import Recipient
 from weft.model.commands import AdvanceRotation, PresentKey
 from weft.model.ids import NodeId
 from weft.model.keyring import Phase
@@ -37,6 +38,7 @@ class SecretHandlers:
         self._step = KeyringTarget()
         """What was last announced to the nodes, and what `_sealed_secrets` belong to."""
         self._sealed_secrets: dict[str, str] = {}
+        self._recipients = frozenset[Recipient]()
         self._announcements = 0
 
     @property
@@ -48,8 +50,11 @@ class SecretHandlers:
         """POST /secret/reports."""
         report: KeyringReport = call.body
         check_signature(report)
-        if report.node_id is not None and report.key not in self._machines.keys_of(node_id := NodeId(report.node_id)):
-            await self._writer.submit(PresentKey(node_id=node_id, key=report.key), call.cause)
+        state = self._writer.state
+        if report.node_id is not None:
+            node_id = NodeId(report.node_id)
+            if report.key not in keys_of(state, node_id) or report.key in removed_keys(state):
+                await self._writer.submit(PresentKey(node_id=node_id, key=report.key), call.cause)
         return self.take_report(report)
 
     def take_report(self, report: KeyringReport) -> KeyringTarget:
@@ -58,7 +63,9 @@ class SecretHandlers:
         if report.node_id is None:
             self._coordinators.restrict(self._trusted_addresses())
         target = self._target()
-        return replace(target, sealed_secret=self._sealed_secrets.get(report.key, "") if target == self._step else "")
+        if target == self._step and report.key in self._sealed_secrets and self._may_receive(report):
+            return replace(target, sealed_secret=self._sealed_secrets[report.key])
+        return target
 
     async def advance_rotation(self, call: Call) -> SecretStatus:
         """POST /secret/rotation."""
@@ -70,6 +77,7 @@ class SecretHandlers:
             self._step, self._sealed_secrets = self._target(), {}
         if self._step == KeyringTarget(secret_id=order.rotation.secret_id, phase=Phase.ACCEPT):
             self._sealed_secrets |= order.sealed_secrets
+            self._recipients = frozenset((access_of(self._writer.state).rotation or order.rotation).recipients)
         if answer.events or before != (self._step, len(self._sealed_secrets)):
             self._announce()
         return await self.show_secret_status(call)
@@ -89,6 +97,18 @@ class SecretHandlers:
     def _target(self) -> KeyringTarget:
         last = access_of(self._writer.state).rotation
         return KeyringTarget() if last is None else KeyringTarget(secret_id=last.secret_id, phase=last.phase)
+
+    def _may_receive(self, report: KeyringReport) -> bool:
+        """Whether the operator has chosen this process. A clone has a recipient's key, but not its name."""
+        state = self._writer.state
+        node_id = None if report.node_id is None else NodeId(report.node_id)
+        if Recipient(node_id=node_id, key=report.key) not in self._recipients or report.key in removed_keys(state):
+            return False
+        if node_id is not None:
+            return not machine_of(state, node_id).is_banned
+        # A coordinator has no name. If a clone may exist, it reads the keyring that its machine's node stores.
+        names = names_of(state, [report.key])[report.key]
+        return len({Recipient(node_id=name, key=report.key) in self._recipients for name in names}) < 2
 
     def _trusted_addresses(self) -> set[str] | None:
         """During a rotation, those of its recipients. Clients must not take the new token to a planted address."""
