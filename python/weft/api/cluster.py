@@ -182,7 +182,7 @@ class HealthBody(msgspec.Struct, frozen=True, kw_only=True):
     Without a data availability layer, `da_available` is false, `da_health` and `da_state` are None, and the counts are
     zero. The same holds for a follower, which does not check the layers: ask the `writer`, the address of the last
     writer that this coordinator knows. A follower that sees no sign of a living writer reports `degraded
-    (following)`.
+    (following)`. `trouble` is present while this coordinator is the writer and cannot write.
     """
 
     status: str
@@ -195,6 +195,7 @@ class HealthBody(msgspec.Struct, frozen=True, kw_only=True):
     da_health: str | None = None
     da_state: StandingName | None = None
     metrics: DaMetrics = DaMetrics()
+    trouble: str | msgspec.UnsetType = msgspec.UNSET
 
 
 _SPELLING_OF: Final[dict[NodeStatus, MemberStatus]] = {

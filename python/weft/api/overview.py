@@ -16,6 +16,7 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     """The totals. Rates cover what nodes and programs last reported. `name` is None before the cluster is founded.
 
     `troubles` are short phrases for what is wrong now, the causes first, such as `machine b is offline`.
+    `is_writable` is false while the first of them says why writes fail.
     """
 
     name: str | None
@@ -33,6 +34,20 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     transfers_per_s: float
     bytes_per_s: float
     troubles: list[str] = []
+    is_writable: bool = True
+
+
+class CoordinatorOverview(msgspec.Struct, frozen=True, kw_only=True):
+    """A coordinator, with the fingerprint of its machine's key and that machine's nodes, as far as they are known.
+
+    A writer is `isolated` while it cannot reach the journal. `is_removed` says that an operator removed its machine.
+    """
+
+    address: str
+    role: Literal["writer", "isolated", "follower", "offline"]
+    key: str | None
+    nodes: list[str]
+    is_removed: bool
 
 
 class NodeOverview(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,6 +106,7 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     shape of an array or a shared value, such as `float32[1000, 8]`, and `alias` the name that a value is shared as.
     `bytes_per_s` is what its lenders serve over TCP, which includes the indexing of arrays. `unreachable` says
     whether an extent is only on silent lenders; it is null if none is silent, and from an older coordinator.
+    `is_degraded` says that an extent has fewer reachable replicas than it should.
     """
 
     name: str
@@ -113,6 +129,7 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     alias: str | None = None
     bytes_per_s: int = 0
     unreachable: bool | None = None
+    is_degraded: bool = False
 
     @property
     def condition(self) -> str:
@@ -192,10 +209,11 @@ class OverviewPart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     `nodes` and `regions` are the first `OVERVIEW_ROWS_MAX`, with those in trouble first, then the busiest regions.
     `busy` are the nodes with the most traffic, and `log` are the newest events, oldest first, without changes of
     what nodes lend. `loads` are of the nodes that report theirs.
-    `receipts` is left out while no committee signs receipts.
+    `receipts` is left out while no committee signs receipts, and `coordinators` unless the journal is shared.
     """
 
     cluster: ClusterOverview | None = None
+    coordinators: list[CoordinatorOverview] | None = None
     nodes: list[NodeOverview] | None = None
     busy: list[BusyNode] | None = None
     loads: list[NodeLoad] | None = None

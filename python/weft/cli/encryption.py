@@ -13,6 +13,7 @@ from msgspec import structs
 
 from weft import config
 from weft.cli.connection import PATIENCE_S, end_without_nodes, with_cluster
+from weft.cli.coordinators import writer_url
 from weft.cli.failure import CommandFailed
 from weft.cli.protection import describe_protection, name_some
 from weft.client import Cluster
@@ -83,7 +84,7 @@ def _switch_coordinator(cluster: Cluster, setting: str) -> None:
     machine = config.read_machine(directory)
     remedy = "run this on the coordinator's machine, as root or its user, with its WEFT_DATA_DIR"
     if machine is not None and machine.coordinator is not None:
-        raise CommandFailed(f"the coordinator is at {machine.coordinator}; {remedy}")
+        raise CommandFailed(f"the coordinator is at {writer_url(cluster, cluster.health())}; {remedy}")
     with closing(SyncHttpxHttp(cluster.url)) as http:
 
         def announced(header: str = ENCRYPTION_HEADER) -> str | None:

@@ -9,9 +9,11 @@ import socket
 from urllib.parse import urlsplit
 
 import click
+from msgspec import structs
 
 from weft import config
 from weft.cli.connection import with_cluster
+from weft.cli.coordinators import writer_url
 from weft.cli.failure import CommandFailed
 from weft.cli.up.messages import invitation_lines, tls_lines
 from weft.client import Cluster
@@ -27,7 +29,7 @@ from weft.model.url_redaction import redact
 )
 def join(cluster: Cluster, lend: str) -> None:
     """Print the command that joins another machine to the cluster."""
-    cluster.health()
+    writer = writer_url(cluster, cluster.health())
     if config.is_loopback(urlsplit(cluster.url).hostname or "") and (
         advice := config.advice_for_second_user(os.environ)
     ):
@@ -35,10 +37,11 @@ def join(cluster: Cluster, lend: str) -> None:
     directory = config.data_directory(os.environ)
     machine = config.read_machine(directory)
     if machine is not None and cluster.url == machine.url:
-        for line in invitation_lines(directory, machine):
+        invited_to = machine if writer == machine.url else structs.replace(machine, coordinator=writer)
+        for line in invitation_lines(directory, invited_to):
             click.echo(line)
         return
-    url = redact(cluster.url)
+    url = redact(writer)
     secret_file = config.data_directory(os.environ) / config.SECRET_FILE
     secret_known = config.find_secret(os.environ) is not None
     host = urlsplit(url).hostname or ""

@@ -1,15 +1,18 @@
 """`weft status`: shows the nodes and the regions in 80 columns; with --peers, also the transports between nodes."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 
 import click
+from click.exceptions import Exit
 from msgspec import Struct
 from rich.table import Table
 
+from weft.api.overview import CoordinatorOverview
 from weft.cli.cache import cache_table
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
+from weft.cli.coordinators import write_trouble
 from weft.cli.output import console, format_age, format_count, new_table, print_json
 from weft.cli.protection import describe_protection
 from weft.cli.state_words import (
@@ -36,7 +39,7 @@ from weft.client import (
 )
 from weft.config import join_address
 from weft.dataplane.transport_selection import spell
-from weft.model.errors import ClusterNotFound, NotFound, Unavailable
+from weft.model.errors import ClusterNotFound, Failed, NotFound, Unavailable
 from weft.model.sizes import format_size
 
 
@@ -52,6 +55,8 @@ class Status(Struct, frozen=True, kw_only=True):
     failed_jobs: list[FailedJob] = []
     engines: list[EngineOverview] = []
     users: list[UserOverview] = []
+    coordinators: list[CoordinatorOverview] = []
+    is_writable: bool = True
 
 
 @click.command()
@@ -59,36 +64,57 @@ class Status(Struct, frozen=True, kw_only=True):
 @with_cluster
 @json_option
 def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
-    """Show nodes, regions, memory by user, caches and inference engines."""
+    """Show coordinators, nodes, regions, memory by user, caches and inference engines.
+
+    The exit status is 1 if the cluster cannot write.
+    """
     with nullcontext() if as_json else end_without_nodes(cluster):
-        caches = []
-        # A coordinator of an earlier version has no such route.
-        with suppress(NotFound):
-            caches = cluster.caches()
-        overview = OverviewPart()
-        with suppress(NotFound, Unavailable):
-            overview = cluster.ask(cluster.coordinator.overview())
-        try:
-            described = cluster.describe()
-        except ClusterNotFound:
-            # The engines of the coordinator's own machine need no node.
-            if overview.engines and not as_json:
-                console().print(_engine_table(overview.engines))
-            raise
-        shown = Status(
-            cluster=described,
-            endpoints=cluster.endpoints().endpoints,
-            regions=cluster.capacity(),
-            caches=caches,
-            troubles=overview.cluster.troubles if overview.cluster else [],
-            suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
-            failed_jobs=overview.failed_jobs or [],
-            engines=overview.engines or [],
-            users=overview.users or [],
-        )
+        shown = read_status(cluster, None if as_json else lambda engines: console().print(_engine_table(engines)))
     if as_json:
         print_json(shown)
-        return
+    else:
+        _print(shown, cluster.url, peers=peers)
+    if not shown.is_writable:
+        raise Exit(1)
+
+
+def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview]], None] | None = None) -> Status:
+    """Ask the coordinators. Raises ClusterNotFound without nodes, after passing on the engines, which need none."""
+    overview, caches, failure = OverviewPart(), [], None
+    try:
+        # A coordinator of an earlier version lacks these routes.
+        with suppress(NotFound):
+            caches = cluster.caches()
+        with suppress(NotFound):
+            overview = cluster.ask(cluster.coordinator.overview())
+    except Failed as error:
+        # Followers still describe the nodes and regions.
+        if isinstance(error, Unavailable) or len(cluster.urls) > 1:
+            failure = write_trouble(cluster.health())
+        if failure is None and not isinstance(error, Unavailable):
+            raise
+    try:
+        described = cluster.describe()
+    except ClusterNotFound:
+        if overview.engines and on_lone_engines is not None:
+            on_lone_engines(overview.engines)
+        raise
+    return Status(
+        cluster=described,
+        endpoints=cluster.endpoints().endpoints,
+        regions=cluster.capacity(),
+        caches=caches,
+        troubles=[failure] if failure else overview.cluster.troubles if overview.cluster else [],
+        suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
+        failed_jobs=overview.failed_jobs or [],
+        engines=overview.engines or [],
+        users=overview.users or [],
+        coordinators=overview.coordinators or [],
+        is_writable=failure is None and (overview.cluster is None or overview.cluster.is_writable),
+    )
+
+
+def _print(shown: Status, url: str, *, peers: bool) -> None:
     out = console()
     if shown.troubles:
         out.print(headline(shown.troubles), style="bold red", soft_wrap=True)
@@ -97,8 +123,10 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
         f"{format_size(shown.regions.lent_bytes)} lent, "
         f"{format_size(shown.regions.free_bytes)} free"
     )
+    if shown.coordinators:
+        out.print(_coordinator_table(shown.coordinators))
     out.print(_node_table(shown))
-    protection = describe_protection(cluster.url, shown.cluster, shown.endpoints)
+    protection = describe_protection(url, shown.cluster, shown.endpoints)
     for trouble in (protection.summary, *protection.gaps, *troubles(shown.cluster), *given_back(shown.cluster)):
         out.print(trouble, soft_wrap=True)
     for job in shown.failed_jobs:
@@ -115,6 +143,13 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
         out.print(_peer_table(shown))
         for reason in _reasons(shown):
             out.print(reason)
+
+
+def _coordinator_table(coordinators: Sequence[CoordinatorOverview]) -> Table:
+    table = new_table("coordinator", "role", "machine")
+    for one in coordinators:
+        table.add_row(one.address, one.role, "removed" if one.is_removed else ", ".join(one.nodes) or "-")
+    return table
 
 
 def _node_table(shown: Status) -> Table:

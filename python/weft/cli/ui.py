@@ -6,6 +6,7 @@ import click
 
 from weft import config
 from weft.cli.connection import with_cluster
+from weft.cli.coordinators import writer_url
 from weft.client import Cluster
 from weft.coordinator_client.coordinator_api import CoordinatorApi
 from weft.dataplane.own_address import own_address
@@ -18,9 +19,9 @@ from weft.model.url_redaction import redact
 @with_cluster
 def ui(cluster: Cluster) -> None:
     """Print the dashboard's URL."""
-    cluster.health()
+    url = writer_url(cluster, cluster.health())
     token = config.client_token(os.environ)
-    link = f"{redact(_reached_from_elsewhere(cluster.url))}/ui"
+    link = f"{redact(_reached_from_elsewhere(url))}/ui"
     if token is None:
         click.echo(link)
     elif _is_accepted(cluster, viewer := read_only_token(token)):

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from pathlib import Path
+from typing import cast
 
 from weft import __version__
 from weft.api.routes import ROUTES
@@ -60,6 +61,7 @@ from weft.coordinator.scheduling.placement_nodes import Roster
 from weft.coordinator.scheduling.ready_engines import Bindings
 from weft.coordinator.scheduling.session_slots import Jobs
 from weft.coordinator.scheduling.waiting_jobs import Admission, AdmissionQueue
+from weft.coordinator.write_watch import WatchedJournal, write_trouble
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.follower_requests import answer_from_state
 from weft.coordinator.writer.leader_election import LeaderElection
@@ -179,8 +181,9 @@ class Coordinator:
         self._observations.on_pools(lambda node_id, _: self._admission.offer(node_id))
 
     def _write_log(self, acknowledged: AcknowledgedTail | None, machine_key: str | None) -> None:
+        self._watched = WatchedJournal(self._journal, self._clock)
         self.writer = Writer(
-            self._journal,
+            cast("Journal", self._watched),
             self._clock,
             self._random,
             lambda: self._beats.silent(),
@@ -494,6 +497,9 @@ class Coordinator:
             return None
         return self._election.sees_writer
 
+    def _find_write_trouble(self) -> str | None:
+        return write_trouble(self.writer, self._watched, self.availability and self.availability.shipping.check)
+
     def _on_begun(self) -> None:
         """This coordinator is the writer from now on. It has received no heartbeat yet, so it restarts all timeouts."""
         self._beats.begin_term()
@@ -556,6 +562,7 @@ class Coordinator:
             __version__,
             self._sees_writer,
             receipts.certify,
+            self._find_write_trouble,
         )
         caches = CacheHandlers(writer, beats, self.metrics)
         engines = self._dispatching.engines
@@ -572,6 +579,7 @@ class Coordinator:
             caches,
             observations,
             engines,
+            self._machines,
             self._clock,
             self.metrics,
         )

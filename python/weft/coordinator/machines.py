@@ -6,12 +6,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from weft.api.overview import CoordinatorOverview
 from weft.api.secret import Holder, KeyringReport
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.writer import Writer
-from weft.core.access import keys_of, machine_of, removed_keys
+from weft.core.access import keys_of, machine_of, names_of, removed_keys
 from weft.core.node import is_machine
+from weft.core.silent_nodes import NODE_SILENT_MS
+from weft.model.access import fingerprint
 from weft.model.constants import COORDINATORS_MAX
 from weft.model.ids import Incarnation, NodeId
 from weft.model.node import Node, NodeStatus
@@ -53,6 +56,28 @@ class Machines:
         names, removed = sorted({*state.nodes.keys(), *state.machines.keys()}), removed_keys(state)
         roles = [*self._coordinator_holders(), *(one for name in names for one in self._holders(name, silent))]
         return [replace(one, status="removed") if one.key in removed else one for one in roles]
+
+    def describe_coordinators(self) -> list[CoordinatorOverview]:
+        """The coordinators of a shared journal, the writer first; none for any other journal."""
+        state, known = self._writer.state, self._coordinators
+        if not known.writer_address:
+            return []
+        keys = {one.name: one.key for one in self._coordinator_holders()} | {known.address: self._own_key}
+        names, removed = names_of(state, set(filter(None, keys.values()))), removed_keys(state)
+        since_ms = self._clock.monotonic_ms() - NODE_SILENT_MS
+        heard = known.heard_since(since_ms) | {
+            one for one, (_, at_ms) in self._of_coordinators.items() if at_ms > since_ms
+        }
+        return [
+            CoordinatorOverview(
+                address=address,
+                role=known.role.value if address == known.address else "follower" if address in heard else "offline",
+                key=key and fingerprint(key),
+                nodes=sorted(name for name in names.get(key or "", ()) if name in state.nodes),
+                is_removed=key in removed,
+            )
+            for address, key in sorted(keys.items(), key=lambda row: (row[0] != known.address, row[0]))
+        ]
 
     def only_coordinator_key(self) -> str | None:
         """This machine's key, if the cluster has no other coordinator."""

@@ -55,23 +55,28 @@ def perform(call: ApiCall[T], deadline_s: float) -> Flow[T]:
     is a follower too by then, the next one is asked after a pause.
 
     Raises the exception class of the coordinator's error code, or a transport error: Unreachable, Disconnected,
-    TimedOut.
+    TimedOut. If one of several coordinators has blamed the journal, that is raised instead of another one's silence.
     """
     request_id = yield Mint()
     pause_s, longest_s = _PAUSE_FIRST_S, _PAUSE_LONGEST_S
     asked: set[str] = set()
     at: str | None = None
     is_undecided = False
+    cause: Unavailable | None = None
     while True:
         left_s = deadline_s - (yield from now())
         # A slow operation must start before the deadline and is then waited for.
         longer_s = call.route.takes_ms / 1000 if left_s > 0 else 0
         timeout_s = min(left_s, REQUEST_S + call.wait_ms / 1000) + longer_s
+        response = None
         try:
             if timeout_s <= 0:
                 raise TimedOut(f"timed out before {call.route.method} {call.route.path} could be sent")
-            return parse(call, (yield from _send(as_request(call, request_id, at), timeout_s, deadline_s)))
+            response = yield from _send(as_request(call, request_id, at), timeout_s, deadline_s)
+            return parse(call, response)
         except WeftError as error:
+            if response is not None and isinstance(error, Unavailable) and error.facts.get("reason") == "journal":
+                cause = error if response.headers.get(COORDINATORS_HEADER) else None
             left_s = deadline_s - (yield from now())
             writer = None if call.is_pinned else _writer_address(error)
             if writer is not None and writer not in asked and left_s > 0:
@@ -80,6 +85,8 @@ def perform(call: ApiCall[T], deadline_s: float) -> Flow[T]:
                 continue
             asked, at = set(), None
             if not error.temporary or left_s <= pause_s:
+                if cause is not None and isinstance(error, Unreachable | TimedOut | NotTheWriter):
+                    raise cause from None
                 raise
             is_undecided = _may_have_happened(error) or (is_undecided and isinstance(error, _UNDECIDED))
             if not is_undecided:

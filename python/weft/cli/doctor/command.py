@@ -11,9 +11,10 @@ import click
 from rich.console import Console
 from rich.markup import escape
 
-from weft.cli.connection import coordinator_option, json_option, patience_for
+from weft.cli.connection import PATIENCE_S, coordinator_option, json_option, patience_for
+from weft.cli.coordinators import write_trouble, writer_url
 from weft.cli.doctor.devices import check_gpu, check_kvm, check_rdma
-from weft.cli.doctor.finding import Finding, missing, ok
+from weft.cli.doctor.finding import Finding, limited, missing, ok
 from weft.cli.doctor.machine import (
     check_memory,
     check_page_size,
@@ -32,6 +33,7 @@ from weft.model.errors import ClusterNotFound, WeftError
 from weft.model.url_redaction import redact
 
 _ROOT = Path("/")
+_WRITES = "coordinator writes"
 _MARKS = {"ok": "[green]ok     [/]", "limited": "[yellow]limited[/]", "missing": "[red]missing[/]"}
 
 
@@ -69,8 +71,10 @@ def conclusion(findings: list[Finding]) -> str:
     absent = [finding.name for finding in findings if finding.state == "missing"]
     if not absent:
         return "this machine is ready for Weft"
-    optional = ", ".join(name for name in absent if name != "coordinator")
+    optional = ", ".join(name for name in absent if name not in ("coordinator", _WRITES))
     rest = f"; optional and missing: {optional}" if optional else ""
+    if _WRITES in absent:
+        return f"this machine supports regions, but its cluster cannot write (see above){rest}"
     if "coordinator" in absent:
         return f"no cluster yet: this machine supports regions, but cannot use a coordinator (see above){rest}"
     return f"regions, caches and objects work on this machine{rest}"
@@ -87,6 +91,7 @@ def examine(coordinator: str | None) -> list[Finding]:
         check_ports(PORT_FIRST, PORT_LAST),
         check_congestion(_ROOT),
         check_coordinator(coordinator),
+        *check_coordinators(coordinator),
         *check_encryption(coordinator),
         *check_reachability(coordinator),
         *check_programs(),
@@ -105,6 +110,7 @@ def check_coordinator(coordinator: str | None) -> Finding:
             # The health needs no token, and everything else does.
             with suppress(ClusterNotFound):
                 cluster.capacity()
+            url = redact(writer_url(cluster, health))
     except WeftError as error:
         return missing(
             "coordinator",
@@ -112,7 +118,33 @@ def check_coordinator(coordinator: str | None) -> Finding:
             meaning="regions cannot be created or attached from this machine",
             remedy="try another address with: weft doctor --coordinator URL",
         )
-    return ok("coordinator", f"{redact(cluster.url)} responds ({health.status}, version {health.version})")
+    if (trouble := write_trouble(health)) is not None:
+        return missing(
+            _WRITES,
+            trouble,
+            meaning="regions cannot be created or attached",
+            remedy="check the journal's server or disk, and the coordinators' logs; `weft status` shows more",
+        )
+    return ok("coordinator", f"{url} responds ({health.status}, version {health.version})")
+
+
+def check_coordinators(coordinator: str | None) -> list[Finding]:
+    """The coordinators that are down, or that run on removed machines."""
+    try:
+        with connect(coordinator, patience_s=PATIENCE_S) as cluster:
+            listed = cluster.ask(cluster.coordinator.overview()).coordinators or []
+    except WeftError:
+        return []
+    return [
+        limited(
+            "coordinator",
+            f"{one.address} " + ("runs on a removed machine" if one.is_removed else "is offline"),
+            meaning="it can still control the cluster" if one.is_removed else "it cannot take over from the writer",
+            remedy="stop Weft there, and run `weft secret rotate`" if one.is_removed else "run `weft up` there",
+        )
+        for one in listed
+        if one.is_removed != (one.role == "offline")
+    ]
 
 
 def check_encryption(coordinator: str | None) -> list[Finding]:

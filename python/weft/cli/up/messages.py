@@ -7,9 +7,13 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import click
+from msgspec import structs
 
 from weft import config
+from weft.cli.coordinators import writer_url
+from weft.cli.up.background import LOG_FILE
 from weft.cli.up.lock import running_node
+from weft.cli.up.required_variables import last_used_shared_journal
 from weft.client import connect as connect_to
 from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address
 from weft.keys.machine_key import public_machine_key
@@ -53,9 +57,15 @@ def _other_coordinator(settings: config.MachineSettings) -> str | None:
 
 def _print_state(directory: Path, settings: config.MachineSettings) -> None:
     name = running_node(directory, settings)
+    url, failure = _find_writer(settings.url)
     if settings.coordinator is not None:
-        click.echo(f"weft is up: node {name} of the cluster at {settings.coordinator}")
-        if isinstance(failure := _probe(settings.coordinator, _LOOK_S), Unauthorized):
+        click.echo(f"weft is up: node {name} of the cluster at {url}")
+        if config.text_of(os.environ, "WEFT_JOURNAL"):
+            click.echo(
+                "This machine runs no coordinator, so WEFT_JOURNAL has no effect. To run one, use "
+                "`weft down --forget`, then `weft up` with the cluster's WEFT_SECRET and without --join."
+            )
+        if isinstance(failure, Unauthorized):
             click.echo(f"But {failure.message}.")
             return
         if failure is not None:
@@ -64,7 +74,16 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
         _warn_if_unreachable(directory, settings.coordinator, name)
         click.echo("`weft status` shows the cluster, and `weft down` leaves it.")
         return
-    click.echo(f"weft is up: node {name}, and the cluster's coordinator at {settings.url}")
+    if url == settings.url:
+        click.echo(f"weft is up: node {name}, and the cluster's coordinator at {url}")
+    else:
+        click.echo(f"weft is up: node {name}, and a coordinator that follows the writer at {url}")
+        settings = structs.replace(settings, coordinator=url)
+    if failure is not None and last_used_shared_journal(directory):
+        click.echo(
+            f"The coordinator is waiting for its journal, and starts when that responds; see {directory / LOG_FILE}."
+        )
+        return
     _warn_if_unreachable(directory, settings.url, name)
     for line in ["", *invitation_lines(directory, settings), ""]:
         click.echo(line)
@@ -99,18 +118,21 @@ def _warn_if_unreachable(directory: Path, url: str, name: str) -> None:
             time.sleep(_TRY_S)
 
 
+def _find_writer(url: str) -> tuple[str, WeftError | None]:
+    """The writer of the cluster at this URL; or the URL, and why no coordinator responds."""
+    with connect_to(url, patience_s=_LOOK_S) as cluster:
+        try:
+            return writer_url(cluster, cluster.health(timeout=_LOOK_S * (2 * len(cluster.urls) - 1))), None
+        except WeftError as error:
+            return url, error
+
+
 def answers(url: str, patience_s: float, secret: str | None = None) -> bool:
     """Whether a coordinator answers there now."""
-    return _probe(url, patience_s, secret) is None
-
-
-def _probe(url: str, patience_s: float, secret: str | None = None) -> WeftError | None:
-    with connect_to(url, secret=secret, patience_s=patience_s) as cluster:
-        try:
-            cluster.health()
-        except WeftError as error:
-            return error
-    return None
+    with connect_to(url, secret=secret, patience_s=patience_s) as cluster, suppress(WeftError):
+        cluster.health()
+        return True
+    return False
 
 
 def invitation_lines(directory: Path, settings: config.MachineSettings) -> list[str]:

@@ -54,6 +54,10 @@ class CoordinatorHandlers:
         others = sorted(address for address, at_ms in self._heard_at_ms.items() if at_ms > oldest_ms)
         return list(filter(is_base_url, dict.fromkeys([self.writer_address, self.address, *others])))[:COORDINATORS_MAX]
 
+    def heard_since(self, since_ms: int) -> set[str]:
+        """The followers that have announced themselves since then."""
+        return {address for address, at_ms in self._heard_at_ms.items() if at_ms > since_ms}
+
     def adopt(self, addresses: Iterable[str]) -> None:
         """Replace the list by the writer's."""
         self._heard_at_ms = dict.fromkeys(addresses, self._clock.monotonic_ms())

@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec import UNSET
+
 from weft.api.cluster import HealthBody, RoleInCluster
 from weft.api.fields import copy_fields
 from weft.api.ledger import (
@@ -74,6 +76,7 @@ class AvailabilityHandlers:
     _version: str
     _sees_writer: Callable[[], bool | None]
     _certify: Certify
+    find_trouble: Callable[[], str | None]
     """`_sees_writer` says whether a follower sees signs of a living writer; None if this one does not follow."""
 
     def __post_init__(self) -> None:
@@ -212,6 +215,7 @@ class AvailabilityHandlers:
             da_health=None if now is None else _spell_layer_health(now),
             da_state=None if now is None else now.standing.value,
             metrics=DaMetrics() if now is None else self._active_metrics(),
+            trouble=self.find_trouble() or UNSET,
         )
 
     async def show_ready(self, _: Call) -> ReadyBody:
@@ -290,7 +294,7 @@ class AvailabilityHandlers:
         return self._availability
 
     def _spell_health(self, now: Routing | None) -> str:
-        if not self._writer.is_writing or (now is not None and (now.active is None or now.fork)):
+        if not self._writer.is_writing or (now is not None and (now.active is None or now.fork)) or self.find_trouble():
             return "unavailable"
         if now is None:
             return "healthy"

@@ -9,6 +9,7 @@ What if a viewer reads slowly? Nothing is queued for it: it misses some seconds,
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -32,19 +33,20 @@ from weft.coordinator.handlers.overview_rows import (
     describe_nodes,
     region_traffic,
 )
-from weft.coordinator.handlers.overview_troubles import machine_troubles, other_troubles
+from weft.coordinator.handlers.overview_troubles import coordinator_troubles, machine_troubles, other_troubles
 from weft.coordinator.handlers.overview_users import UserRows
 from weft.coordinator.handlers.receipts import ReceiptHandlers
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
+from weft.coordinator.machines import Machines
 from weft.coordinator.scheduling.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
 from weft.core.object_repair_index import Need
 from weft.dashboard import PAGE
 from weft.journal import Journal
-from weft.model.errors import Unavailable
+from weft.model.errors import JournalFailed, Unavailable
 from weft.model.ids import Position
 from weft.model.node import NodeStatus
 from weft.runtime.interfaces import Clock
@@ -55,6 +57,8 @@ OVERVIEW_MS: Final = 1_000
 """How often the overview is made, once for all who watch it. People do not read faster."""
 OVERVIEW_LOADS_MS: Final = 5_000
 """How often it shows the machines' load, which changes all the time."""
+_OBJECTS_LOOKED_AT_MAX: Final = 10_000
+"""Bounds the time to count unavailable objects to a few milliseconds."""
 
 HTML: Final = b"text/html; charset=utf-8"
 _NO_KEY: Final = object()
@@ -87,6 +91,7 @@ class OverviewHandlers:
         caches: CacheHandlers,
         observations: NodeObservations,
         engines: Callable[[], list[EngineOverview]],
+        machines: Machines,
         clock: Clock,
         metrics: Metrics,
     ) -> None:
@@ -101,6 +106,7 @@ class OverviewHandlers:
         self._caches = caches
         self._observations = observations
         self._engines = engines
+        self._machines = machines
         self.history = Recorder(self._read_rates)
         self._draining = False
         self._regions = RegionRows(faults)
@@ -171,9 +177,12 @@ class OverviewHandlers:
         self._newest = NewestEvents(self._clock, self._writer.state)
         self._writer.listen(self._newest.on_merged)
         position = self._writer.state.marks.position
-        after = max(position - OVERVIEW_LOG_MAX, await self._journal.oldest() - 1, 0)
-        last = await self._journal.read(Position(after), OVERVIEW_LOG_MAX)
-        self._newest.begin(sealed.batch for sealed in last if sealed.batch.position <= position)
+        # The overview is needed most while the journal is down.
+        with suppress(JournalFailed, TimeoutError):
+            async with asyncio.timeout(OVERVIEW_MS / 1_000):
+                after = max(position - OVERVIEW_LOG_MAX, await self._journal.oldest() - 1, 0)
+                last = await self._journal.read(Position(after), OVERVIEW_LOG_MAX)
+            self._newest.begin(sealed.batch for sealed in last if sealed.batch.position <= position)
 
     async def _next_tick(self) -> None:
         """Wait for the next summary, at most a little longer than it should take."""
@@ -203,7 +212,13 @@ class OverviewHandlers:
             state, self._reachability.unusable(), region_traffic(self._beats.heard, silent)
         )
         engines = self._engines()
-        troubles = [*nodes.troubles, *other_troubles(regions, failed, engines, ledger)]
+        coordinators = self._machines.describe_coordinators()
+        unavailable = self._repair.replication.count_unavailable(_OBJECTS_LOOKED_AT_MAX)
+        troubles = [
+            *coordinator_troubles(coordinators),
+            *nodes.troubles,
+            *other_troubles(regions, failed, engines, ledger, unavailable),
+        ]
         lists: dict[str, Any] = {
             "cluster": self._describe_cluster(nodes, transfers, moved, troubles),
             "nodes": nodes.rows,
@@ -219,6 +234,8 @@ class OverviewHandlers:
             "log": [] if self._newest is None else self._newest.describe(),
             "ledger": ledger,
         }
+        if coordinators:
+            lists["coordinators"] = coordinators
         if (receipts := self._receipts.describe()) is not None:
             lists["receipts"] = receipts
         fresh = {name: self._encode(value) for name, value in lists.items()}
@@ -264,6 +281,7 @@ class OverviewHandlers:
         self, nodes: "_Nodes", transfers_per_s: float, bytes_per_s: float, troubles: list[str]
     ) -> ClusterOverview:
         state, faults, replication = self._writer.state, self._faults.total, self._repair.replication
+        write_trouble = self._layers.find_trouble()
         return ClusterOverview(
             name=None if state.cluster is None else state.cluster.name,
             version=__version__,
@@ -280,7 +298,8 @@ class OverviewHandlers:
             fault_us_mean=round(faults.remote_fault_us_sum / faults.remote_faults, 1) if faults.remote_faults else 0.0,
             transfers_per_s=round(transfers_per_s, 1),
             bytes_per_s=round(bytes_per_s),
-            troubles=troubles,
+            troubles=[write_trouble, *troubles] if write_trouble else troubles,
+            is_writable=write_trouble is None,
         )
 
 

@@ -217,12 +217,17 @@ class RegionRows:
             if region.region_id in traffic:
                 row = msgspec.structs.replace(row, bytes_per_s=traffic[region.region_id])
             if silent := silent_lenders(region, unusable):
-                row = msgspec.structs.replace(row, silent=list(silent), unreachable=is_unreachable(region, unusable))
+                row = msgspec.structs.replace(
+                    row,
+                    silent=list(silent),
+                    unreachable=is_unreachable(region, unusable),
+                    is_degraded=_is_degraded(region, unusable),
+                )
             rows.append(row)
         self._rows = kept
         rows.sort(
             key=lambda row: (
-                row.state == "ready" and not row.silent,
+                row.state == "ready" and not row.silent and not row.is_degraded,
                 -row.faults_per_s,
                 -row.bytes_per_s,
                 row.alias or row.name,
@@ -235,6 +240,13 @@ def is_unreachable(region: Region, unusable: frozenset[NodeId]) -> bool:
     """Whether a part of a region is stored only on these nodes."""
     return any(
         extent.replicas and all(replica.node_id in unusable for replica in extent.replicas)
+        for extent in region.layout.extents()
+    )
+
+
+def _is_degraded(region: Region, unusable: frozenset[NodeId]) -> bool:
+    return region.replicas_wanted > 1 and any(
+        sum(replica.node_id not in unusable for replica in extent.replicas) < region.replicas_wanted
         for extent in region.layout.extents()
     )
 
@@ -259,6 +271,7 @@ def _describe_region(state: State, region: Region) -> RegionOverview:
         holders=holders,
         faults_per_s=0.0,
         local_bytes=0,
+        is_degraded=_is_degraded(region, frozenset()),
     )
 
 

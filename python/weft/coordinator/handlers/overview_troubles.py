@@ -5,10 +5,23 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from weft.api.ledger import LedgerInfo
-from weft.api.overview import EngineOverview, FailedJob, NodeOverview, RegionOverview
+from weft.api.overview import CoordinatorOverview, EngineOverview, FailedJob, NodeOverview, RegionOverview
 
 _NAMED_MAX: Final = 2
 """More names would push the consequences out of a line of 80 columns."""
+
+
+def coordinator_troubles(coordinators: Sequence[CoordinatorOverview]) -> list[str]:
+    """The coordinators that are down, and those that run although their machines were removed."""
+    groups = {
+        "offline": [one for one in coordinators if one.role == "offline" and not one.is_removed],
+        "running on a removed machine": [one for one in coordinators if one.role != "offline" and one.is_removed],
+    }
+    return [
+        f"{_subject('coordinator', [one.address.partition('://')[2] for one in found])} {state}"
+        for state, found in groups.items()
+        if found
+    ]
 
 
 def machine_troubles(nodes: Sequence[NodeOverview]) -> list[str]:
@@ -19,7 +32,7 @@ def machine_troubles(nodes: Sequence[NodeOverview]) -> list[str]:
         "unresponsive": [node.id for node in lenders if node.status == "suspect"],
         "having network trouble": [node.id for node in nodes if node.trouble and node.status == "online"],
     }
-    return [f"{_machines(names)} {state}" for state, names in groups.items() if names]
+    return [f"{_subject('machine', names)} {state}" for state, names in groups.items() if names]
 
 
 def other_troubles(
@@ -27,20 +40,24 @@ def other_troubles(
     failed: Sequence[FailedJob],
     engines: Iterable[EngineOverview],
     ledger: LedgerInfo,
+    objects_unavailable: int,
 ) -> list[str]:
-    """The regions that cannot be used, the failed jobs, and the engines and log replicas that are down."""
-    counts = Counter(("region", region.condition) for region in regions)
+    """The data that cannot be used or lacks replicas, failed jobs, and the engines and log replicas that are down."""
+    counts = Counter(
+        ("region", "degraded" if one.is_degraded and one.condition == "ready" else one.condition) for one in regions
+    )
+    counts["object", "unavailable"] = objects_unavailable
     counts["job", "failed"] = len(failed)
     counts.update(("engine", engine.state) for engine in engines)
     counts["log replica", "unavailable"] = sum(layer.health == "unavailable" for layer in ledger.layers)
     return [
         f"{count} {noun}{'s' * (count > 1)} {state}"
         for (noun, state), count in counts.items()
-        if count and state in ("damaged", "failed", "unavailable", "unreachable", "unresponsive")
+        if count and state in ("damaged", "degraded", "failed", "unavailable", "unreachable", "unresponsive")
     ]
 
 
-def _machines(names: Sequence[str]) -> str:
+def _subject(noun: str, names: Sequence[str]) -> str:
     if len(names) == 1:
-        return f"machine {names[0]} is"
-    return f"machines {' and '.join(names)} are" if len(names) <= _NAMED_MAX else f"{len(names)} machines are"
+        return f"{noun} {names[0]} is"
+    return f"{noun}s {' and '.join(names)} are" if len(names) <= _NAMED_MAX else f"{len(names)} {noun}s are"

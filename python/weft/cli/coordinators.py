@@ -1,0 +1,34 @@
+"""Finds the coordinator that commands should name, and why a cluster cannot write."""
+
+from contextlib import suppress
+
+from weft import config
+from weft.api.cluster import HealthBody
+from weft.client import Client, Cluster
+from weft.model.errors import WeftError
+
+_PATIENCE_S = 2.0
+
+
+def writer_url(cluster: Cluster, health: HealthBody) -> str:
+    """The configured URL if it leads to the writer, as a proxy's does. Otherwise the writer's, if one has responded."""
+    if (
+        health.role != "writer"
+        or not config.is_base_url(health.writer)
+        or (cluster.url.startswith("https:") and health.writer.startswith("http:"))
+    ):
+        return cluster.url
+    with suppress(WeftError), Client(cluster.url, timeout=_PATIENCE_S) as client:
+        if client.show_health().role == "writer":
+            return cluster.url
+    return health.writer
+
+
+def write_trouble(health: HealthBody) -> str | None:
+    """Why writes fail. Clients prefer the writer's response, so a follower's means that no writer responds."""
+    if health.role == "follower":
+        return (
+            f"writes fail because the writer {health.writer} is not responding, and no follower has taken over; "
+            "check the journal's server, and the network"
+        )
+    return health.trouble or None
