@@ -63,6 +63,20 @@ async def test_read_only_token_changes_nothing_and_obtains_no_grant(client):
     assert (await client("GET", "/regions")).status_code == 401
 
 
+@pytest.mark.coordinator(tokens=("full",), home=False)
+async def test_read_only_token_sees_no_credentials_of_urls(client):
+    client.http.headers["authorization"] = "Bearer full"
+    url = "http://user:hunter2@gpu:8081"
+    await client.ok("POST", "/v2/nodes/register", {"node_id": "g", "machine_id": url, "address": "g:1", "pools": ["p"]})
+    pool = {"pool_id": "p", "ready": True, "slots_total": 1, "slots_free": 1, "url": f"{url}/v1?key=hunter2"}
+    await client.ok("POST", "/v2/nodes/g/heartbeat", {"pools": [pool]})
+    job = await client.ok("POST", "/v2/placements", {})
+    for path in ("/engines", "/v2/nodes/g", f"/v2/placements/{job['placement_id']}", "/events?follow=0"):
+        assert url in (await client("GET", path)).text
+        shown = (await client("GET", path, authorization=f"Bearer {read_only_token('full')}")).text
+        assert ("http://gpu:8081" in shown, "hunter2" in shown) == (True, False), path
+
+
 @pytest.mark.coordinator(home=False)
 async def test_ban_keeps_out_only_weft_nodes(client, lender):
     await client.ok("POST", "/nodes", node_body(7))

@@ -34,6 +34,7 @@ from weft.serve.auth import Gate, fingerprint
 from weft.serve.connection import WATCH_SEND_MS_MAX
 from weft.serve.cross_origin import CrossOriginGuard
 from weft.serve.docs import PAGE
+from weft.serve.redaction import redact_json, redact_parts
 from weft.serve.request import (
     Call,
     Content,
@@ -157,10 +158,14 @@ class _Application:
                 body = b""
             elif type(reply) is Stream:
                 self._requests.add(1, operation, str(status))
+                if self._gate.is_read_only(authorization):
+                    reply = Stream(redact_parts(reply.parts), reply.media_type)
                 await self._send_stream(reply, request_id, correlation_id, call, send)
                 return
             else:
                 body = self._encode(reply)
+            if route.is_read_only and media_type == JSON and b"://" in body and self._gate.is_read_only(authorization):
+                body = redact_json(body)
         except WeftError as error:
             request_id = request_id or self._own_id(given)
             if operation == "unrouted":

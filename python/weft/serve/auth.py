@@ -103,6 +103,10 @@ class Gate:
             number=BAD_TOKEN_NUMBER,
         )
 
+    def is_read_only(self, authorization: bytes | None) -> bool:
+        """Whether a header has a valid read-only token."""
+        return _is_among(hashlib.sha256(_token_of(authorization) or b"").digest(), self._read_only)
+
     def knows(self, authorization: bytes | None) -> bool:
         """Whether a header has a valid token of either kind."""
         return _is_among(hashlib.sha256(_token_of(authorization) or b"").digest(), [*self._digests, *self._read_only])
