@@ -269,8 +269,11 @@ async def _answer_requests(
     if settings.journal.is_shared:
         from weft.coordinator.failover_notice import FailoverNotice
 
-        failover = FailoverNotice(server, coordinator.coordinators, coordinator.keys, os.environ, settings, log)
+        failover = FailoverNotice(
+            server, coordinator.coordinators, coordinator.engines, coordinator.keys, os.environ, settings, log
+        )
         following.append(start_background("naming the coordinators", failover.update_headers))
+        following.append(start_background("watching other coordinators' engines", coordinator.engines.watch))
         following.append(start_background("announcing this coordinator", failover.announce))
         following.append(start_background("saving the list of coordinators", failover.save))
     serving = asyncio.create_task(server.serve(sockets=[listener]))

@@ -54,6 +54,7 @@ from weft.coordinator.liveness.sweep import Sweep
 from weft.coordinator.machines import Machines
 from weft.coordinator.request_ids import RequestIds
 from weft.coordinator.scheduling.cluster_totals import Totals
+from weft.coordinator.scheduling.coordinator_engines import SharedEngines
 from weft.coordinator.scheduling.extent_moves import Moves
 from weft.coordinator.scheduling.extent_replicas import Extents
 from weft.coordinator.scheduling.object_repair import ObjectRepair
@@ -267,7 +268,9 @@ class Coordinator:
             self._log,
             cluster_name,
         )
-        self.take_local_pools = self._pools.take_local_pools
+        known = self.coordinators
+        self.engines = SharedEngines(known.address, known.addresses, self._pools.take_local_pools, self._clock)
+        self.take_local_pools = self.engines.take_own
         self._nodes = NodeHandlers(writer, beats, observations, self._node_events, cluster_name, self._machines)
 
     def _keep_copies(self) -> None:
@@ -620,7 +623,7 @@ class Coordinator:
                 self.object_repair,
             ),
             RangeHandlers(writer),
-            *(layers, receipts, caches, self._overview, self.coordinators, self.rotation),
+            *(layers, receipts, caches, self._overview, self.coordinators, self.rotation, self.engines),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),
         )
 

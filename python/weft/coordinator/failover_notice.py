@@ -8,10 +8,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from weft import config
-from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole, EnginesReply
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
-from weft.coordinator_client.call import as_request, build_call, parse
+from weft.coordinator.scheduling.coordinator_engines import SharedEngines
+from weft.coordinator_client.call import ApiCall, as_request, build_call, parse
 from weft.coordinator_client.encryption import CoordinatorEncryption
 from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.model.errors import RouteNotFound, WeftError
@@ -34,13 +35,14 @@ class FailoverNotice:
         self,
         server: HttpServer,
         known: CoordinatorHandlers,
+        engines: SharedEngines,
         keys: ClusterKeys,
         env: Mapping[str, str],
         settings: config.CoordinatorSettings,
         log: Log,
     ) -> None:
         self._server, self._known, self._settings, self._log = server, known, settings, log
-        self._keys = keys
+        self._keys, self._engines = keys, engines
         self._env = {**env, "WEFT_DATA_DIR": str(settings.data_dir)}
         # A coordinator that restarts alone must still name the others, or clients would forget them.
         known.adopt(config.known_coordinators(self._env, known.cluster_id))
@@ -87,8 +89,9 @@ class FailoverNotice:
                     )
                     self._adopt_encryption(encryption)
                     failures = 0
+                    await self._exchange_engines(http, call.token)
                 except RouteNotFound:
-                    self._adopt_encryption(encryption)  # A writer of an earlier version keeps no list.
+                    self._adopt_encryption(encryption)  # A writer of an earlier version lacks a route.
                 except WeftError as error:
                     if (failures := failures + 1) == _FAILURES_WARNED:
                         remedy = "set WEFT_ADVERTISE there to an address that all machines can reach"
@@ -98,6 +101,12 @@ class FailoverNotice:
                 await asyncio.sleep(_ANNOUNCE_S)
         finally:
             await http.close()
+
+    async def _exchange_engines(self, http: AsyncHttpxHttp, token: str | None) -> None:
+        call = ApiCall(
+            operation="report_coordinator_engines", reply=EnginesReply, body=self._engines.own(), token=token
+        )
+        self._engines.adopt(parse(call, await http.send(as_request(call, "engines"), _ANNOUNCE_S)))
 
     def _adopt_encryption(self, encryption: CoordinatorEncryption) -> None:
         if encryption.is_on not in (None, config.is_encrypted(self._env, self._settings.secret)):
