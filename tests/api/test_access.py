@@ -71,7 +71,7 @@ async def test_read_only_token_sees_no_credentials_of_urls(client):
     pool = {"pool_id": "p", "ready": True, "slots_total": 1, "slots_free": 1, "url": f"{url}/v1?key=hunter2"}
     await client.ok("POST", "/v2/nodes/g/heartbeat", {"pools": [pool]})
     job = await client.ok("POST", "/v2/placements", {})
-    for path in ("/engines", "/v2/nodes/g", f"/v2/placements/{job['placement_id']}", "/events?follow=0"):
+    for path in ("/engines", "/v2/nodes", f"/v2/placements/{job['placement_id']}", "/events?follow=0"):
         assert url in (await client("GET", path)).text
         shown = (await client("GET", path, authorization=f"Bearer {read_only_token('full')}")).text
         assert ("http://gpu:8081" in shown, "hunter2" in shown) == (True, False), path

@@ -501,7 +501,8 @@ class Coordinator:
         return self._election.sees_writer
 
     def _find_write_trouble(self) -> str | None:
-        return write_trouble(self.writer, self._watched, self.availability and self.availability.shipping.check)
+        check_layers = None if self.availability is None else self.availability.shipping.check
+        return write_trouble(self.writer, self._watched, check_layers)
 
     def _on_begun(self) -> None:
         """This coordinator is the writer from now on. It has received no heartbeat yet, so it restarts all timeouts."""
