@@ -100,6 +100,7 @@ class CoordinatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     token_file: Path | None
     profile: Profile
     is_secret_kept: bool = False
+    journal_wait_s: int = 0
 
     @property
     def secret(self) -> bytes:
@@ -155,6 +156,7 @@ def read_coordinator_settings(
         token_file=token_file,
         profile=profile,
         is_secret_kept=not is_secret_given(env),
+        journal_wait_s=count_of(env, "WEFT_JOURNAL_WAIT_SECS", 0, lowest=0),
     )
 
 

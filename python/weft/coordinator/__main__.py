@@ -50,6 +50,7 @@ from weft.coordinator.encryption import EncryptionNotice
 from weft.coordinator.keyring_task import KeyringTask
 from weft.coordinator.limits import Limits, limits_of
 from weft.coordinator.listener_keys import follow_keys
+from weft.coordinator.preflight import await_journal
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
@@ -109,6 +110,9 @@ def main(arguments: list[str] | None = None) -> int:
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 runner.run(work)
             return 0
+        if settings.journal.is_shared and settings.journal_wait_s:
+            # Before it listens, so that clients turn to other coordinators at once.
+            asyncio.run(await_journal(settings.journal, settings.journal_wait_s, log))
         with (
             bind(settings.host, settings.port) as listener,
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,

@@ -39,12 +39,12 @@ from weft.cli.up.joining import (
     remembered,
 )
 from weft.cli.up.leaving import keep_region_memory, leave_cluster, warn_of_objects
-from weft.cli.up.lock import RunningLock, running_node, running_pid
+from weft.cli.up.lock import RunningLock, lock_pid, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.cli.up.own_scope import in_own_scope
 from weft.cli.up.rejoining import readmit
-from weft.cli.up.required_variables import last_used_shared_journal, warn_of_unapplied_journal
-from weft.cli.up.restarting import request_restart, serve_restarts
+from weft.cli.up.required_variables import check_existing_cluster, last_used_shared_journal, warn_of_unapplied_journal
+from weft.cli.up.restarting import check_coordinator, request_restart, serve_restarts
 from weft.cli.up.start_turn import await_turn
 from weft.cli.up.supervisor import Part, Supervisor
 from weft.model.constants import COORDINATOR_PORT
@@ -56,6 +56,8 @@ from weft.runtime.restarting import start_background
 
 _NOTICE_S = 15.0
 """A start that takes longer is reported, as when a long log is replayed or restored."""
+_JOURNAL_WAIT_S = "600"
+"""After that the coordinator exits, and is started again."""
 
 
 def _masked(_context: click.Context, _option: click.Parameter, invitation: str | None) -> str | None:
@@ -127,11 +129,8 @@ def up(
     with failures_as_sentences(), contextlib.ExitStack() as turn:
         directory = config.data_directory(os.environ)
         flags = Flags(invitation=invitation, lend=lend, name=name, host=host, port=port, no_encryption=no_encryption)
-        if again and config.read_machine(directory) is None:
-            raise CommandFailed(
-                f"{directory} has no cluster settings, so this would create a new one; if they are on another disk, "
-                "mount it first; otherwise run `weft up` without --again"
-            )
+        if again or (restart and invitation is None and lock_pid(directory) is None):
+            check_existing_cluster(os.environ, directory, "--again" if again else "--restart", is_service=foreground)
         invited = await_cluster(flags) if foreground else parse_flags(flags)
         if ready_fd is None:
             turn.enter_context(await_turn(directory))
@@ -186,6 +185,8 @@ def _change_running(
         raise CommandFailed("weft is already up on this machine; run `weft down`, then `weft up` with new flags")
     warn_of_unapplied_journal(os.environ, pid)
     if restart or (flags.lend is not None and changes_settings(directory, flags)):
+        if restart and (config.read_machine(directory) or config.MachineSettings()).coordinator is None:
+            check_coordinator(pid)
         request_restart(pid, flags.lend, everything=restart)
         # Without the command to join, which has the secret: a service manager logs this.
         lent = "" if flags.lend is None else f" with --lend {flags.lend}"
@@ -378,7 +379,17 @@ def _parts(directory: Path, settings: config.MachineSettings, name: str) -> list
         # For the programs of this machine and for others: requests need a token, and memory the secret.
         everywhere = config.every_address()
         coordinator = ("weft.coordinator", "--host", everywhere, "--port", str(settings.port))
-        parts.append(Part("coordinator", coordinator, "weft coordinator listening on "))
+        # At a first start, an unreachable journal is more likely a typo than a server that is late.
+        variables = (("WEFT_JOURNAL_WAIT_SECS", _JOURNAL_WAIT_S),) if last_used_shared_journal(directory) else ()
+        parts.append(
+            Part(
+                "coordinator",
+                coordinator,
+                "weft coordinator listening on ",
+                ("waiting for the journal",),
+                variables=variables,
+            )
+        )
         node += ["--listen", everywhere]
     if settings.host is not None:
         node += ["--host", settings.host]

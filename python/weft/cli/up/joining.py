@@ -22,7 +22,7 @@ from weft.cli.up import earlier_cluster
 from weft.cli.up.discovery import NoClusterYet, find_cluster
 from weft.cli.up.lock import lock_pid
 from weft.cli.up.messages import answers
-from weft.cli.up.required_variables import check_required_variables
+from weft.cli.up.required_variables import check_required_variables, last_used_shared_journal
 from weft.client import connect as connect_to
 from weft.dataplane.encryption import requires_encryption
 from weft.dataplane.network_interfaces import link_local_addresses
@@ -127,6 +127,8 @@ def is_here(directory: Path, invited: config.Invitation) -> bool:
         return False
     if settings.coordinator is not None:
         return settings.coordinator == invited.url
+    if last_used_shared_journal(directory) and (_shares_journal() or lock_pid(directory) is not None):
+        return True  # It is one of several coordinators, and stays one.
     address = urlsplit(invited.url)
     with suppress(Misconfigured):
         return address.port == settings.port and config.is_own_address(
@@ -242,6 +244,13 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
         raise
     if aside is not None:
         click.echo(f"the previous cluster's files are kept in {aside}")
+    elif (
+        invited is not None
+        and before is not None
+        and before.coordinator is None
+        and last_used_shared_journal(directory)
+    ):
+        click.echo("weft: this machine no longer runs a coordinator, because WEFT_JOURNAL is not set", err=True)
 
 
 def _choose_encryption(

@@ -13,6 +13,7 @@ import click
 
 from weft import config
 from weft.cli.failure import CommandFailed
+from weft.model.journal_address import JournalKind, parse_journal
 
 _SHARED_TAILS = ("nats-*.tail", "postgres-*.tail")
 _OWN_TAIL = "journal.sqlite.tail"
@@ -32,12 +33,38 @@ def check_required_variables(env: Mapping[str, str], directory: Path) -> None:
         )
 
 
+def check_existing_cluster(env: Mapping[str, str], directory: Path, flag: str, *, is_service: bool) -> None:
+    """Raise CommandFailed if `weft up` with this flag, which is meant for an existing cluster, could create one.
+
+    A service has the flag also at its first start, when its journal may be new.
+    """
+    if (settings := config.read_machine(directory)) is None:
+        raise CommandFailed(
+            f"{directory} has no cluster settings, so this would create a new one; if they are on another disk, mount "
+            f"it first, and if Weft runs as another user, run this as that user; otherwise run `weft up` without {flag}"
+        )
+    if settings.coordinator is not None or is_service or config.read_layer_settings(env).primary is not None:
+        return
+    check_required_variables(env, directory)
+    place = parse_journal(config.text_of(env, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
+    trace = f"{place.kind}-{place.name}.tail" if place.is_shared else "journal.sqlite"
+    if place.kind is not JournalKind.MEMORY and not (directory / trace).exists():
+        raise CommandFailed(
+            f"{directory} has no {trace}, so this could create a new cluster; set WEFT_JOURNAL as at the last start, "
+            f"or restore that file; otherwise run `weft up` without {flag}"
+        )
+
+
+def variables_of(pid: int) -> dict[str, str]:
+    """The environment with which a process was started. Raises OSError."""
+    variables = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0")
+    return {name: value for name, _, value in (variable.partition("=") for variable in variables) if name}
+
+
 def warn_of_unapplied_journal(env: Mapping[str, str], pid: int) -> None:
     """Warn if the `weft up` that runs as this process was started with another journal than `env` names."""
     with suppress(OSError):
-        variables = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0")
-        running = {name: value for name, _, value in (variable.partition("=") for variable in variables)}
-        if config.text_of(env, "WEFT_JOURNAL") not in ("", config.text_of(running, "WEFT_JOURNAL")):
+        if config.text_of(env, "WEFT_JOURNAL") not in ("", config.text_of(variables_of(pid), "WEFT_JOURNAL")):
             click.echo(
                 "weft: this WEFT_JOURNAL is not in use, because Weft was started without it; run `weft down`, then "
                 "`weft up`. An empty journal starts a new cluster, without the existing regions and objects",

@@ -1,11 +1,13 @@
 """`weft up --restart` and `weft up --lend SIZE`: asks the running `weft up` to replace its processes.
 
 That process does the work and stores the new size, so an interrupted command leaves nothing half done. The node comes
-first. If the new version cannot start, the old node continues, and the coordinator is not touched.
+first. If the new version cannot start, the old node continues, and the coordinator is not touched. A coordinator
+that is down comes before it, because a new node cannot take over without one.
 """
 
 import asyncio
 import os
+import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,12 +18,14 @@ from msgspec import Struct, structs
 
 from weft import config
 from weft.cli.failure import CommandFailed
+from weft.cli.up.required_variables import variables_of
 from weft.cli.up.supervisor import Part, Supervisor
 from weft.model.errors import WeftError
 from weft.runtime.child_process import start_ticks
 from weft.runtime.local_channel import LocalChannel, accept_own_user, listen_locally
 
 _MESSAGE_S: Final = 5.0
+_CHECK_S: Final = 60.0
 _RESTART_S: Final = 240.0
 """Longer than the supervisor's deadlines for both processes."""
 
@@ -36,6 +40,21 @@ class _Request(Struct, frozen=True):
 
 class _Reply(Struct, frozen=True):
     failure: str | None = None
+
+
+def check_coordinator(pid: int) -> None:
+    """Raise CommandFailed if this Python cannot run the coordinator of the `weft up` with this process id.
+
+    The command checks it, because that process may be of a version that cannot undo a failed restart.
+    """
+    with suppress(OSError, subprocess.TimeoutExpired):
+        check = (sys.executable, "-P", "-m", "weft.coordinator.preflight")
+        done = subprocess.run(  # noqa: S603 - this Python
+            check, env=variables_of(pid), capture_output=True, text=True, timeout=_CHECK_S, check=False
+        )
+        if done.returncode:
+            reason = (done.stdout or done.stderr).strip().rpartition("\n")[2]
+            raise CommandFailed(f"this installation cannot run the coordinator: {reason}. Nothing was restarted")
 
 
 def request_restart(pid: int, lend: str | None, *, everything: bool) -> None:
@@ -69,11 +88,15 @@ async def serve_restarts(
     async def restart(request: _Request) -> None:
         settings = config.read_machine(directory) or config.MachineSettings()
         *others, node = (part._replace(python=request.python) for part in parts_for(request.lend or settings.lend))
-        await supervisor.restart(node, stopped)
+        others = others if request.everything else []
+        down = [part for part in others if not supervisor.is_running(part.name)]
+        for part in (*down, node):
+            await supervisor.restart(part, stopped)
         if request.lend is not None:
             config.store_machine(directory, structs.replace(settings, lend=request.lend))
-        for part in others if request.everything else ():
-            await supervisor.restart(part, stopped)
+        for part in others:
+            if part not in down:
+                await supervisor.restart(part, stopped)
 
     listener, stopped = listen_locally(_socket_name(os.getpid())), asyncio.create_task(stop.wait())
     try:

@@ -39,7 +39,8 @@ class Part(NamedTuple):
     """A process to run: its name, its module with arguments, and what it prints when it is ready.
 
     `waiting` are the lines that it prints while it waits for something that is not there yet. With the argument
-    `replacing`, a new process takes over from the running one, which then exits.
+    `replacing`, a new process takes over from the running one, which then exits. `variables` are defaults for
+    its environment.
     """
 
     name: str
@@ -48,6 +49,7 @@ class Part(NamedTuple):
     waiting: tuple[str, ...] = ()
     replacing: str | None = None
     python: str = sys.executable
+    variables: tuple[tuple[str, str], ...] = ()
 
 
 class _Child:
@@ -142,9 +144,7 @@ class Supervisor:
             place = [one.name for one in self._parts].index(part.name)
             old = self._children[place]
             if part.replacing is None:
-                await old.end()
-                self._children[place] = await self._start(part)
-                await _is_ready(self._children[place], stopped)
+                await self._stop_and_replace(place, part, stopped)
                 return
             new = await self._start(part, part.replacing)
             try:
@@ -159,6 +159,29 @@ class Supervisor:
                 raise
             self._children[place] = new
 
+    def is_running(self, name: str) -> bool:
+        """Whether the part of this name has a process that became ready."""
+        return any(
+            one.part.name == name and one.ready.is_set() and one.process.returncode is None for one in self._children
+        )
+
+    async def _stop_and_replace(self, place: int, part: Part, stopped: "asyncio.Task[bool]") -> None:
+        """For a part that cannot run twice. If the new process exits, the previous version is started again."""
+        old = self._children[place]
+        await old.end()
+        new = self._children[place] = await self._start(part)
+        try:
+            await _is_ready(new, stopped)
+        except CommandFailed as error:
+            if new.process.returncode is None or part == old.part:
+                raise
+            self._children[place] = await self._start(old.part)
+            try:
+                await _is_ready(self._children[place], stopped)
+            except CommandFailed as again:
+                raise CommandFailed(f"{error.message}; with the previous version, {again.message}") from again
+            raise CommandFailed(f"{error.message} (the previous {part.name} was started again)") from error
+
     def _report(self, what: str, error: Exception) -> None:
         with contextlib.suppress(OSError):
             self._write(f"weft up: {what}: {error!r}\n".encode())
@@ -167,6 +190,7 @@ class Supervisor:
         process = await asyncio.create_subprocess_exec(
             part.python,
             *("-P", "-u", "-m", *part.arguments, *more),
+            env={**dict(part.variables), **os.environ},
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
