@@ -206,6 +206,7 @@ sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged af
 	@$(PYTHON) -m pytest -q -m long --numprocesses $(or $(WORKERS),3)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION) --agents 6 --regions
+	@$(PYTHON) -m tests.simulation.administration --jobs $$(nproc) --seeds $(call SEED_COUNT,500) $(SEED_OPTION)
 
 chaos: build  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies, then failovers, an outage and restarts under jobs; SEED=7 picks who
 	@$(SET_UP) tools postgres

@@ -61,6 +61,11 @@ def test_unlisted_clone_is_refused_even_with_force(clone, names):
         chosen([holder("bob", BOB, address="10.0.0.2"), coordinator("bob", BOB), clone], names, force=True)
 
 
+def test_clone_of_this_machine_is_refused_while_its_own_node_is_down():
+    with pytest.raises(CommandFailed, match="node cyd has the same key"):
+        choose([coordinator("ada", OWN), holder("cyd", OWN), holder("bob", BOB)], OWN, "ada", ["bob"], force=False)
+
+
 def test_name_stands_for_all_roles_of_its_machine():
     roles = [holder("bob", BOB, address="10.0.0.2"), holder("spare", BOB, host="bob"), coordinator("bob", BOB)]
     assert [one.node_id for one in chosen([*roles, holder("eve", EVE)], ["bob"])] == ["ada", "bob", "spare", None]
@@ -87,6 +92,8 @@ def test_interrupted_rotation_drops_removed_machines_and_refuses_new_ones():
     assert remaining(holders, begun, OWN, [], force=False) == recipients[:1]
     with pytest.raises(CommandFailed, match="cannot give the secret to bob"):
         remaining(holders, begun, OWN, ["bob"], force=False)
+    with pytest.raises(CommandFailed, match="removed node clone has the same key"):
+        remaining([*holders, holder("clone", OWN, status="removed")], begun, OWN, [], force=False)
 
 
 def test_clones_and_programs_that_cannot_follow_are_named():

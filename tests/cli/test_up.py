@@ -220,8 +220,18 @@ def test_node_keeps_name_while_it_runs(tmp_path: Path, monkeypatch: pytest.Monke
     assert running_node(tmp_path, settings) == "new-name"
 
 
-def test_again_begins_no_cluster(tmp_path: Path) -> None:
-    result = invoke("up", "--foreground", "--again")
+@pytest.mark.parametrize("flag", ["--again", "--restart"])
+@pytest.mark.parametrize(("journal", "trace"), [("", "journal.sqlite"), ("nats://127.0.0.1:9/typo", "nats-typo.tail")])
+def test_coordinator_without_its_journal_begins_no_cluster(tmp_path, monkeypatch, flag, journal, trace) -> None:
+    config.store_machine(tmp_path, config.MachineSettings())
+    config.create_secret(tmp_path)
+    monkeypatch.setenv("WEFT_JOURNAL", journal)
+    assert f"has no {trace}, so this could create a new cluster" in invoke("up", flag).stderr
+
+
+@pytest.mark.parametrize("flag", ["--again", "--restart"])
+def test_again_begins_no_cluster(tmp_path: Path, flag: str) -> None:
+    result = invoke("up", "--foreground", flag)
     assert result.exit_code == 1
     assert "has no cluster settings" in result.stderr
     assert list(tmp_path.iterdir()) == []

@@ -1,5 +1,7 @@
 """Which coordinator a client turns to next."""
 
+from types import SimpleNamespace
+
 import httpx
 import pytest
 
@@ -143,3 +145,21 @@ def test_follower_that_stays_behind_causes_a_temporary_error():
 def test_shorter_log_of_a_writer_or_a_new_cluster_is_accepted(later):
     with after_creating("writer", later) as client, pytest.raises(RegionNotFound):
         client.show_region("x")
+
+
+def test_error_names_the_journal_rather_than_a_dead_follower():
+    def handle(request):
+        if request.url.host == "b":
+            raise httpx.ConnectError("no route")
+        refusal = {"code": "UNAVAILABLE", "error": "the journal cannot be read", "fields": {"reason": "journal"}}
+        return httpx.Response(503, headers=headers("isolated", 1) | {"weft-coordinators": f"{A} {B}"}, json=refusal)
+
+    clock = SimpleNamespace(time_s=0.0, now_s=lambda: clock.time_s)
+    clock.sleep = lambda duration_s: setattr(clock, "time_s", clock.time_s + duration_s)
+    for timeout in range(1, 8):  # So that either coordinator is asked last.
+        http = SyncHttpxHttp(A, B, transport=httpx.MockTransport(handle))
+        with (
+            Client(token="t", http=http, clock=clock, timeout=timeout) as client,
+            pytest.raises(WeftError, match="journal"),
+        ):
+            client.plan_region(name="x", size_bytes=1)

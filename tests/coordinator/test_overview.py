@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.api_client import ApiClient
+from tests.api_client import ApiClient, FakeLender
+from tests.coordinator.stores import ONE, OTHER, cluster, register
 from tests.coordinator.test_watch import Watcher, found_cluster, watching
 from weft.coordinator.handlers import overview
 from weft.coordinator.handlers.overview_rows import NewestEvents
@@ -112,3 +113,31 @@ def test_log_names_regions_that_are_gone_and_omits_offers() -> None:
     newest.on_merged(SimpleNamespace(position=1), happened)
     assert [line.about for line in newest.describe()] == ["v"] * 5
     assert newest._names == {}
+
+
+async def troubles(client: ApiClient) -> list[str]:
+    await client.advance_time(1_000)
+    return list((await client.ok("GET", "/overview"))["cluster"]["troubles"])
+
+
+async def test_object_whose_only_copy_was_removed_is_trouble(client: ApiClient) -> None:
+    (node,) = await cluster(client, "a")
+    for one in (ONE, OTHER):  # The other one is still being uploaded.
+        await register(client, one, rf=1)
+    node.find(ONE, "held")
+    await node.send_heartbeat()
+    assert (await client.ok("GET", "/nodes/a/memory"))["objects_alone"] == 1
+    assert await troubles(client) == []
+    await client.ok("DELETE", "/nodes/a")
+    assert await troubles(client) == ["1 object unavailable"]
+
+
+async def test_region_that_lacks_a_replica_is_trouble(client: ApiClient) -> None:
+    lenders = [FakeLender(client, name) for name in "ab"]
+    await client.create_cluster(*lenders)
+    await client.ok("POST", "/regions", {"name": "x", "size_bytes": 1, "replicas": 2})
+    for lender in lenders:
+        await lender.report_extents()
+    assert await troubles(client) == []
+    await client.ok("DELETE", "/nodes/b")
+    assert await troubles(client) == ["1 region degraded"]

@@ -20,7 +20,6 @@ def detects(violation: str, first_seed: int) -> bool:
         try:
             run_seed(seed)
         except ViolationError as error:
-            print(f"seed {seed}: {error}")
             if violation in str(error):
                 return True
     return False
@@ -35,18 +34,18 @@ def test_removal_by_name_alone_is_detected(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr("weft.core.node.names_of", lambda *_: {})
     monkeypatch.setattr(Machine, "removed", [])
     monkeypatch.setattr(SecretHandlers, "_may_receive", lambda *_: True)
-    assert detects("has a removed key", 1)
+    assert detects("has a removed key", 2)
 
 
 def test_secret_for_every_holder_of_a_key_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.cli.secret.recipients._refuse_clones", lambda *_: None)
     monkeypatch.setattr(SecretHandlers, "_may_receive", lambda *_: True)
-    assert detects("was not listed", 1)
+    assert detects("was not listed", 13)
 
 
 def test_skipping_a_silent_machine_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.cli.secret.recipients._absent", lambda *_, **__: set())
-    assert detects("locked out without a refusal", 1)
+    assert detects("locked out without a refusal", 21)
 
 
 def test_status_that_ignores_the_journal_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,7 +44,7 @@ class CoordinatorsReply(msgspec.Struct, frozen=True, kw_only=True):
 Pools: TypeAlias = Annotated[list[PoolBody], Meta(max_length=POOLS_MAX)]
 
 
-class CoordinatorEngines(msgspec.Struct, frozen=True, kw_only=True):
+class CoordinatorEngines(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The engines whose service discovery files are on the machine of the coordinator at `address`."""
 
     address: Annotated[str, Meta(max_length=512)]

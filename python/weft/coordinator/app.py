@@ -553,6 +553,19 @@ class Coordinator:
             except Failed as error:
                 self._log.warning("a sweep failed and will be retried", code=error.code, reason=error.message)
 
+    def _region_handlers(self) -> RegionHandlers:
+        return RegionHandlers(
+            self.writer,
+            self._beats,
+            self._lapsed,
+            self._reachability,
+            self._faults,
+            self._extents,
+            self._changes,
+            self._heat,
+            self.object_repair,
+        )
+
     def _handlers(self) -> Iterable[object]:
         """The handlers of all routes. Each has a method for every operation that it answers, under the same name."""
         writer, beats, changes = self.writer, self._beats, self._changes
@@ -612,17 +625,7 @@ class Coordinator:
             NameHandlers(writer, self.object_repair),
             ObjectHandlers(writer, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
-            RegionHandlers(
-                writer,
-                beats,
-                self._lapsed,
-                reachability,
-                faults,
-                self._extents,
-                changes,
-                self._heat,
-                self.object_repair,
-            ),
+            self._region_handlers(),
             RangeHandlers(writer),
             *(layers, receipts, caches, self._overview, self.coordinators, self.rotation, self.engines),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),

@@ -158,14 +158,11 @@ class _Application:
                 body = b""
             elif type(reply) is Stream:
                 self._requests.add(1, operation, str(status))
-                if self._gate.is_read_only(authorization):
-                    reply = Stream(redact_parts(reply.parts), reply.media_type)
                 await self._send_stream(reply, request_id, correlation_id, call, send)
                 return
             else:
                 body = self._encode(reply)
-            if route.is_read_only and media_type == JSON and b"://" in body and self._gate.is_read_only(authorization):
-                body = redact_json(body)
+            body = self._redacted(body, authorization) if media_type == JSON else body
         except WeftError as error:
             request_id = request_id or self._own_id(given)
             if operation == "unrouted":
@@ -194,6 +191,9 @@ class _Application:
             del headers[:2]
         await send({"type": "http.response.start", "status": status, "headers": headers})
         await send({"type": "http.response.body", "body": body})
+
+    def _redacted(self, body: bytes, authorization: bytes | None) -> bytes:
+        return redact_json(body) if b"://" in body and self._gate.is_read_only(authorization) else body
 
     def _check_caller(self, scope: Scope, authorization: bytes | None, bound: Bound) -> str:
         """The caller's name for the log. Raises `Unauthorized` without a valid token, and `CrossOrigin`."""
@@ -263,6 +263,8 @@ class _Application:
             (b"x-correlation-id", correlation_id.encode()),
         ]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
+        if self._gate.is_read_only(call.header(b"authorization")):
+            stream = Stream(redact_parts(stream.parts), stream.media_type)
         pouring = asyncio.ensure_future(_send_parts(stream, send))
         leaving = asyncio.ensure_future(call.caller_left())
         try:

@@ -11,6 +11,7 @@ import pytest
 import weft
 from harness.journal_servers import PostgresServer
 from harness.network import machines
+from harness.servers import emergency_server
 from harness.waiting import wait_until
 from tests.chaos.driver import run
 from tests.chaos.outage import Outage
@@ -117,6 +118,30 @@ def test_coordinator_that_restarts_alone_still_names_the_others(pair, tmp_path):
     alone = Candidate(tmp_path / "0", **writer.settings)
     wait_until(alone.writes)
     assert follower.url in alone.client.get("/health").headers["weft-coordinators"]
+
+
+@on_nats
+def test_engine_outlasts_a_failover_and_fails_placements_while_its_coordinator_is_down(start, tmp_path):  # noqa: F811
+    (engines := tmp_path / "engines").mkdir()
+    first = start()
+    # Any server that responds to `GET /health` will do.
+    with emergency_server(tmp_path / "engine") as engine:
+        (engines / "pool-0-r0.json").write_text(json.dumps({"url": engine.url, "slots_total": 2}))
+        settings = {**first.settings, "ORCHD_RUNTIME_DIR": str(engines)}
+        owner = Candidate(tmp_path / "owner", **settings)
+
+        def placed_at(writer):
+            return writer.post("/v2/placements", {}).json().get("url", "refused")
+
+        wait_until(lambda: placed_at(first) == engine.url)
+        owner.kill()
+        heir = start()
+        wait_until(lambda: heir.url in first.client.get("/health").headers["weft-coordinators"])
+        first.kill()
+        wait_until(heir.writes)
+        assert placed_at(heir) == "refused"
+        Candidate(tmp_path / "owner", **settings)
+        wait_until(lambda: placed_at(heir) == engine.url)
 
 
 @pytest.mark.timeout(300)

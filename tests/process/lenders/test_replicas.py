@@ -148,6 +148,16 @@ def test_running_node_is_removed_with_its_memory_only_by_force(pool: Pool) -> No
     assert pool.command("node", "remove", "b", "--force").exit_code == 0
 
 
+def test_running_node_is_removed_with_its_objects_only_by_force(own_pool: Pool, tmp_path: Path) -> None:
+    flags = ("--name", "a", "--objects", str(tmp_path), "--coordinator", own_pool.url, *own_pool.crew.ports.flags())
+    own_pool.crew.start("a", "-m", "weft.agent", *flags).line_with("weft node a lending", DEADLINE_S)
+    own_pool.cluster.put(b"results", replicas=1)
+    for command in (("remove", "a"), ("drain", "a", "--wait")):
+        refused = own_pool.command("node", *command)
+        assert (refused.exit_code, "the only copy of 1 object" in refused.stderr) == (1, True), refused.output
+    assert own_pool.command("node", "remove", "a", "--force").exit_code == 0
+
+
 def test_drain_asks_for_a_machine_when_each_other_has_a_replica(pool: Pool) -> None:
     pool.cluster.region("far", size=4 * MIB, replicas=2).wait_ready()
     failed = pool.command("node", "drain", "b", "--wait")

@@ -95,6 +95,8 @@ def remaining(
     keys -= {key for key, machine in machines.items() if machine.is_removed} - {own_key}
     removed = {as_recipient(one) for one in holders if one.status == "removed"}
     kept = tuple(one for one in begun.recipients if one.key in keys and one not in removed)
+    for key in sorted(() if force else {one.key for one in begun.recipients} & machines.keys()):
+        _refuse_shared_key(machines[key])
     included = {name for one in kept for name in (one.node_id, fingerprint(one.key))}
     if not force and (missing := set(names) - included):
         raise CommandFailed(
@@ -132,10 +134,12 @@ def _refuse_clones(machine: Machine, names: Collection[str], own_host: str | Non
     nodes = [one for one in online if one.kind != "coordinator"]
     coordinators = [one for one in online if one.kind == "coordinator"]
     listed = [one for one in nodes if one.name in names]
-    if own_host is not None or any(fingerprint(one.key or "") in names for one in online):
+    if own_host is not None:
+        listed += [one for one in nodes if host_of(one) == own_host][:1]
+        listed += [one for one in coordinators if host_of(one) == own_host][:1]
+    if any(fingerprint(one.key or "") in names for one in online):
         # The key stands for one host. Containers that share a data directory report different hostnames.
-        listed = listed or [one for one in nodes if host_of(one) == own_host][:1] or nodes[:1]
-        listed += [one for one in coordinators if host_of(one) == own_host or len(coordinators) == 1][:1]
+        listed = (listed or nodes[:1]) + (coordinators if len(coordinators) == 1 else [])
     clones = [one for one in online if not any(is_same_host(one, other) for other in listed if _may_share(one, other))]
     if clones:
         raise CommandFailed(
