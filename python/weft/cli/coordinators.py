@@ -7,7 +7,7 @@ from weft.api.cluster import HealthBody
 from weft.client import Client, Cluster
 from weft.model.errors import WeftError
 
-_PATIENCE_S = 2.0
+_PATIENCE_S = 1.0
 
 
 def writer_url(cluster: Cluster, health: HealthBody) -> str:
@@ -18,10 +18,14 @@ def writer_url(cluster: Cluster, health: HealthBody) -> str:
         or (cluster.url.startswith("https:") and health.writer.startswith("http:"))
     ):
         return cluster.url
-    with suppress(WeftError), Client(cluster.url, timeout=_PATIENCE_S) as client:
-        if client.show_health().role == "writer":
-            return cluster.url
-    return health.writer
+    return cluster.url if role_at(cluster.url) == "writer" else health.writer
+
+
+def role_at(url: str) -> str | None:
+    """The role of the coordinator at exactly this URL; None if it does not respond."""
+    with suppress(WeftError), Client(url, timeout=_PATIENCE_S) as client:
+        return client.show_health().role
+    return None
 
 
 def write_trouble(health: HealthBody) -> str | None:

@@ -154,14 +154,12 @@ class _Application:
             status, media_type = route.status, JSON
             if type(reply) is Content:
                 body, media_type = reply.body, reply.media_type
-            elif reply is None:
-                body = b""
             elif type(reply) is Stream:
                 self._requests.add(1, operation, str(status))
                 await self._send_stream(reply, request_id, correlation_id, call, send)
                 return
             else:
-                body = self._encode(reply)
+                body = b"" if reply is None else self._encode(reply)
             body = self._redacted(body, authorization) if media_type == JSON else body
         except WeftError as error:
             request_id = request_id or self._own_id(given)

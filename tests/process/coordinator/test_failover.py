@@ -133,10 +133,14 @@ def test_engine_outlasts_a_failover_and_fails_placements_while_its_coordinator_i
         def placed_at(writer):
             return writer.post("/v2/placements", {}).json().get("url", "refused")
 
+        def count_reports():
+            metrics = first.client.get("/metrics", headers={"accept": "text/plain"}).text
+            return float(re.search(r'report_coordinator_engines",status="200"\} (\S+)', metrics)[1])
+
         wait_until(lambda: placed_at(first) == engine.url)
         owner.kill()
-        heir = start()
-        wait_until(lambda: heir.url in first.client.get("/health").headers["weft-coordinators"])
+        reports_before, heir = count_reports(), start()
+        wait_until(lambda: count_reports() > reports_before + 1)  # So the first reply has arrived.
         first.kill()
         wait_until(heir.writes)
         assert placed_at(heir) == "refused"

@@ -10,7 +10,7 @@ import click
 from msgspec import structs
 
 from weft import config
-from weft.cli.coordinators import writer_url
+from weft.cli.coordinators import role_at, writer_url
 from weft.cli.up.background import LOG_FILE
 from weft.cli.up.lock import running_node
 from weft.cli.up.required_variables import last_used_shared_journal
@@ -57,7 +57,7 @@ def _other_coordinator(settings: config.MachineSettings) -> str | None:
 
 def _print_state(directory: Path, settings: config.MachineSettings) -> None:
     name = running_node(directory, settings)
-    url, failure = _find_writer(settings.url)
+    url, failure = _find_writer(own_url := settings.url)
     if settings.coordinator is not None:
         click.echo(f"weft is up: node {name} of the cluster at {url}")
         if config.text_of(os.environ, "WEFT_JOURNAL"):
@@ -79,7 +79,7 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
     else:
         click.echo(f"weft is up: node {name}, and a coordinator that follows the writer at {url}")
         settings = structs.replace(settings, coordinator=url)
-    if failure is not None and last_used_shared_journal(directory):
+    if last_used_shared_journal(directory) and role_at(own_url) is None:
         click.echo(
             f"The coordinator is waiting for its journal, and starts when that responds; see {directory / LOG_FILE}."
         )
