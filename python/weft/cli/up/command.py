@@ -43,10 +43,11 @@ from weft.cli.up.lock import RunningLock, lock_pid, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.cli.up.own_scope import in_own_scope
 from weft.cli.up.rejoining import readmit
-from weft.cli.up.required_variables import check_existing_cluster, last_used_shared_journal, warn_of_unapplied_journal
+from weft.cli.up.required_variables import check_existing_cluster, warn_of_unapplied_journal
 from weft.cli.up.restarting import check_coordinator, request_restart, serve_restarts
 from weft.cli.up.start_turn import await_turn
 from weft.cli.up.supervisor import Part, Supervisor
+from weft.config.used_journals import last_used_shared_journal
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import WeftError
 from weft.runtime.command_line import mask_argument

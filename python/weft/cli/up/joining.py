@@ -22,8 +22,9 @@ from weft.cli.up import earlier_cluster
 from weft.cli.up.discovery import NoClusterYet, find_cluster
 from weft.cli.up.lock import lock_pid
 from weft.cli.up.messages import answers
-from weft.cli.up.required_variables import check_required_variables, last_used_shared_journal
+from weft.cli.up.required_variables import check_required_variables
 from weft.client import connect as connect_to
+from weft.config.used_journals import last_used_shared_journal
 from weft.dataplane.encryption import requires_encryption
 from weft.dataplane.network_interfaces import link_local_addresses
 from weft.model.errors import Failed, Misconfigured, Unauthorized, WeftError

@@ -13,8 +13,8 @@ from weft import config
 from weft.cli.coordinators import role_at, writer_url
 from weft.cli.up.background import LOG_FILE
 from weft.cli.up.lock import running_node
-from weft.cli.up.required_variables import last_used_shared_journal
 from weft.client import connect as connect_to
+from weft.config.used_journals import last_used_shared_journal
 from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address
 from weft.keys.machine_key import public_machine_key
 from weft.model.errors import Misconfigured, NodeBanned, NotFound, Unauthorized, WeftError

@@ -13,10 +13,8 @@ import click
 
 from weft import config
 from weft.cli.failure import CommandFailed
+from weft.config.used_journals import last_used_shared_journal
 from weft.model.journal_address import JournalKind, parse_journal
-
-_SHARED_TAILS = ("nats-*.tail", "postgres-*.tail")
-_OWN_TAIL = "journal.sqlite.tail"
 
 
 def check_required_variables(env: Mapping[str, str], directory: Path) -> None:
@@ -70,9 +68,3 @@ def warn_of_unapplied_journal(env: Mapping[str, str], pid: int) -> None:
                 "`weft up`. An empty journal starts a new cluster, without the existing regions and objects",
                 err=True,
             )
-
-
-def last_used_shared_journal(directory: Path) -> bool:
-    """Whether this machine's coordinator last ran on PostgreSQL or NATS, which other coordinators can use too."""
-    tails = [path for pattern in (*_SHARED_TAILS, _OWN_TAIL) for path in directory.glob(pattern)]
-    return bool(tails) and max(tails, key=lambda path: path.stat().st_mtime_ns).name != _OWN_TAIL
