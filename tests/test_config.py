@@ -309,3 +309,10 @@ def test_missing_home_names_data_directory_variable(monkeypatch: pytest.MonkeyPa
     assert find_secret({}) is None
     with pytest.raises(Misconfigured, match="WEFT_DATA_DIR"):
         data_directory({})
+
+
+def test_coordinator_of_a_shared_journal_does_not_fall_back_to_a_new_one(tmp_path):
+    (tmp_path / "postgres-weft.tail").touch()
+    with pytest.raises(Misconfigured, match="would create a new cluster"):
+        read_coordinator_settings({"WEFT_DATA_DIR": str(tmp_path)})
+    assert not read_coordinator_settings({"WEFT_DATA_DIR": str(tmp_path), "WEFT_JOURNAL": "sqlite"}).journal.is_shared

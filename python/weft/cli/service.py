@@ -18,7 +18,7 @@ import click
 from weft import config
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.up.background import DOWN_S, stop_running
-from weft.cli.up.command import start_in_background, up_options
+from weft.cli.up.command import start_in_background, up_options, warn_of_first_start
 from weft.cli.up.joining import Flags, check_invitation, is_here, parse_flags, remembered
 from weft.cli.up.leaving import keep_region_memory, leave_cluster
 from weft.cli.up.lock import running_node, running_pid
@@ -56,6 +56,8 @@ def install(
         _systemctl("daemon-reload")
         if invited is not None:
             readmit(directory, invited, name)
+        if config.read_machine(directory) is None:
+            warn_of_first_start(directory, begins=invited is None)
         _make_room(directory, invited)
         path = _unit_folder() / UNIT
         before = {one: one.read_bytes() if one.exists() else None for one in (path, directory / SETTINGS_FILE)}

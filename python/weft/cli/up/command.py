@@ -50,6 +50,7 @@ from weft.cli.up.supervisor import Part, Supervisor
 from weft.config.used_journals import last_used_shared_journal
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import WeftError
+from weft.model.keyring import serial_of
 from weft.runtime.command_line import mask_argument
 from weft.runtime.oom_score import HELPER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
@@ -155,7 +156,7 @@ def up(
             stop_running(directory, pass_on)
         earlier = config.read_machine(directory)
         if earlier is None and ready_fd is None:
-            _warn_of_first_start(directory, begins=invited is None)
+            warn_of_first_start(directory, begins=invited is None)
         begins = invited is None and (earlier is None or earlier.coordinator is None) and not foreground
         others = OtherClusters() if begins and config.is_discovery_on(os.environ) else None
         try:
@@ -197,10 +198,16 @@ def _change_running(
     describe(directory, config.read_machine(directory) or config.MachineSettings())
 
 
-def _warn_of_first_start(directory: Path, *, begins: bool) -> None:
-    """Warn if another user runs Weft here already, or if the data directory is lost with this container."""
+def warn_of_first_start(directory: Path, *, begins: bool) -> None:
+    """Warn if an existing cluster was probably meant, or if the data directory is lost with this container."""
     if begins and (advice := config.advice_for_second_user(os.environ)) is not None:
         click.echo(f"weft: this starts a second cluster, which you may not want. {advice}", err=True)
+    if begins and serial_of(config.find_secret(os.environ) or b"") and not config.text_of(os.environ, "WEFT_JOURNAL"):
+        click.echo(
+            "weft: this secret is that of an existing cluster, and this starts another coordinator with its own log; "
+            "to join that cluster instead, run `weft up --join`",
+            err=True,
+        )
     if config.ends_with_container(directory):
         click.echo(
             f"weft: {directory} is lost when this container exits, and the next one would create a new cluster: mount "
