@@ -71,6 +71,11 @@ def test_name_stands_for_all_roles_of_its_machine():
     assert [one.node_id for one in chosen([*roles, holder("eve", EVE)], ["bob"])] == ["ada", "bob", "spare", None]
 
 
+def test_force_gives_the_key_of_a_removed_node_a_secret_only_if_it_is_listed():
+    others = [holder("bob", BOB, status="removed"), holder("cyd", BOB)]
+    assert [len(chosen(others, names, force=True)) for names in ([], ["cyd"])] == [1, 2]
+
+
 def test_force_leaves_out_a_silent_machine_without_choosing_its_clone():
     others = [holder("bob", BOB, status="offline"), holder("cyd", BOB)]
     assert [one.node_id for one in chosen(others, ["bob"], force=True)] == ["ada"]

@@ -61,11 +61,14 @@ class _InterruptedError(Exception):
 
 @dataclass
 class _Secret:
-    """What the administrator ordered when this secret was made. `listed` is None for `--yes`."""
+    """What the administrator ordered when this secret was made. `listed` is None for `--yes`.
+
+    `forced` are the keys that it listed together with --force, and its own.
+    """
 
     step: int
     listed: set[str] | None
-    is_forced: bool
+    forced: set[str]
 
 
 @dataclass
@@ -277,7 +280,8 @@ class Administration:
             random_bytes = chance.randbytes(RANDOM_BYTES)
             plan = plan_rotation(status, keyring, console.key, console.name, list(named), random_bytes, force=is_forced)
             listed = {console.name, *(one.name for some in keys.values() for one in some)} if named else None
-            self._secrets.setdefault(plan.new, _Secret(self.step, listed, is_forced))
+            forced = {console.key, *(one.key for one in named.values())} if is_forced else set()
+            self._secrets.setdefault(plan.new, _Secret(self.step, listed, set())).forced |= forced
             if chance.random() < 0.3:
                 self.loop.call_later(chance.uniform(0, 4), chance.choice([self.fault, self.repair]))
             key = read_machine_key(console.directory)
@@ -356,9 +360,10 @@ class Administration:
                 self._held[machine.name].add(secret)
                 self.counts["secrets obtained"] += 1
                 order, removal = self._secrets[secret], self._removed.get(machine.key)
-                # With --force, the administrator overrides the refusal of a key that has several names.
-                is_overridden = order.is_forced and len(self._names_of[machine.key]) > 1
-                if removal and not is_overridden and (machine.name in removal.machines or removal.step < order.step):
+                # With --to and --force, the administrator overrides the refusal of a key that has several names.
+                if machine.key in order.forced and len(self._names_of[machine.key]) > 1:
+                    self._removed.pop(machine.key, None)
+                elif removal and (machine.name in removal.machines or removal.step < order.step):
                     raise ViolationError(
                         f"{machine.name} has a removed key, and obtained the secret of step {order.step}"
                     )

@@ -59,7 +59,7 @@ def choose(
             "data directory. Upgrade it, or drain and remove it; --force locks it out. Nothing was changed"
         )
     machines = machines_of(holders)
-    removed = {key for key, machine in machines.items() if machine.is_removed} - {own_key}
+    removed = _left_out(machines, names, force=force) - {own_key}
     online = [one for one in holders if one.status == "online" and one.key is not None and one.key not in removed]
     keys = named_keys(
         holders, names or [one.name if one.kind == "node" else fingerprint(one.key or "") for one in online]
@@ -92,7 +92,7 @@ def remaining(
     """The recipients of an interrupted rotation, without those that the operator has given up. Raises CommandFailed."""
     machines = machines_of(holders)
     keys = named_keys(holders, names) | {own_key} if names else {one.key for one in begun.recipients}
-    keys -= {key for key, machine in machines.items() if machine.is_removed} - {own_key}
+    keys -= _left_out(machines, names, force=force) - {own_key}
     removed = {as_recipient(one) for one in holders if one.status == "removed"}
     kept = tuple(one for one in begun.recipients if one.key in keys and one not in removed)
     for key in sorted(() if force else {one.key for one in begun.recipients} & machines.keys()):
@@ -104,6 +104,11 @@ def remaining(
             "with --force, then run `weft secret set` there. Nothing was changed"
         )
     return kept
+
+
+def _left_out(machines: Mapping[str, Machine], names: Collection[str], *, force: bool) -> set[str]:
+    """The keys of removed machines. With --force, also those that a removed node shares, unless --to is given."""
+    return {key for key, one in machines.items() if one.is_removed or (one.removed and force and not names)}
 
 
 def _absent(machines: Mapping[str, Machine], names: Collection[str], *, force: bool) -> set[str]:
@@ -162,7 +167,7 @@ def _refuse_shared_key(machine: Machine) -> None:
             f"the removed {title(machine.removed[0])} has the same key as {others}, and could decrypt the new secret. "
             "To lock that machine out, remove its other nodes too. If the removed one is a clone, delete machine.key "
             f"on the original and restart Weft there. If you trust it, run `weft node resume {machine.removed[0].name}`"
-            ", or pass --force. Nothing was changed"
+            ", or list it in --to and pass --force. Nothing was changed"
         )
 
 
