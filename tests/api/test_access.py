@@ -124,6 +124,9 @@ async def test_removal_spares_the_key_of_another_member_and_of_the_only_coordina
     for name in ("spare", "head"):
         await client.ok("DELETE", f"/nodes/{name}?ban=1")
     assert [await is_admitted(client, "a", key) for key in (OTHER, WRITER)] == [True, True]
+    for step in ({}, {"phase": Phase.RETIRE, "is_complete": True}):
+        status = await client.ok("POST", "/secret/rotation", order(**step))
+    assert ("spare", OTHER.public.hex()) in {(one["name"], one["key"]) for one in status["holders"]}
 
 
 async def test_first_key_of_a_name_outlasts_impostors_and_the_cluster(client, lender):

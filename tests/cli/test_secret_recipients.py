@@ -101,6 +101,15 @@ def test_interrupted_rotation_drops_removed_machines_and_refuses_new_ones():
         remaining([*holders, holder("clone", OWN, status="removed")], begun, OWN, [], force=False)
 
 
+def test_interrupted_rotation_does_not_wait_for_an_earlier_name():
+    recipients = tuple(Recipient(node_id=name, key=OWN) for name in ("ada", "old"))
+    begun = Rotation(serial=1, secret_id="", mac="", recipients=recipients)
+    assert (
+        remaining([holder("ada", OWN), holder("old", OWN, status="offline")], begun, OWN, [], force=False)
+        == recipients[:1]
+    )
+
+
 def test_clones_and_programs_that_cannot_follow_are_named():
     holders = [holder("ada", OWN), holder("bob", BOB), holder("laptop", BOB, status="offline")]
     status = status_of(holders, borrowers=["weft@bob", "guest@bob", None])

@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 import weft
+from harness.journal_servers import NatsServer
 from harness.ports import free_port
 from tests.browser import BrowserPage, open_browser
 from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator, start_node
@@ -201,3 +202,14 @@ def test_page_shows_committee_and_receipts(page: BrowserPage) -> None:
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "the page is wider than a phone"
         page.evaluate("document.getElementById('receipts').scrollIntoView()")
         picture(page, "receipts-phone")
+
+
+def test_page_lists_the_coordinators(page: BrowserPage, nats_server: NatsServer) -> None:
+    with Crew({"WEFT_JOURNAL": f"{nats_server.url}/page"}, without=OWN_SETTINGS) as crew:
+        url = start_coordinator(crew)
+        httpx.post(f"{url}/coordinators", json={"address": "http://bob:8080"}).raise_for_status()
+        page.resize(1100, 1000)
+        page.open(f"{url}/ui")
+        page.wait_for("/writer.*bob:8080/.test(document.getElementById('coordinator-rows').textContent)")
+        assert not page.evaluate("document.getElementById('coordinators').hidden")
+        picture(page, "coordinators")

@@ -111,13 +111,15 @@ def apply_rotation_advanced(draft: Draft, event: RotationAdvanced) -> None:
         for node_id in list(draft.machines.keys()):
             record = machine_of(draft, node_id)
             kept = tuple(one for one in record.keys if Recipient(node_id=node_id, key=one.key) in recipients)
-            _put_machine(draft, node_id, replace(record, keys=kept))
+            _put_machine(draft, node_id, record if record.shares_key else replace(record, keys=kept))
     _put_access(draft, access)
 
 
 def apply_machine_banned(draft: Draft, event: MachineBanned) -> None:
     """Keep the machine out. Its keys stay, so that another one under its name is still noticed."""
-    _put_machine(draft, event.node_id, replace(machine_of(draft, event.node_id), is_banned=True))
+    _put_machine(
+        draft, event.node_id, replace(machine_of(draft, event.node_id), is_banned=True, shares_key=event.shares_key)
+    )
     if event.keys is not UNSET:
         added = (RemovedKey(key=key, node_id=event.node_id) for key in event.keys)
         _put_removed(draft, (*(access_of(draft).removed_keys or ()), *added)[-MACHINES_MAX:])
@@ -125,7 +127,7 @@ def apply_machine_banned(draft: Draft, event: MachineBanned) -> None:
 
 def apply_machine_readmitted(draft: Draft, event: MachineReadmitted) -> None:
     """Let the machine join again."""
-    _put_machine(draft, event.node_id, replace(machine_of(draft, event.node_id), is_banned=False))
+    _put_machine(draft, event.node_id, replace(machine_of(draft, event.node_id), is_banned=False, shares_key=UNSET))
     if event.keys is not UNSET:
         _put_removed(draft, tuple(one for one in access_of(draft).removed_keys or () if one.key not in event.keys))
 

@@ -40,10 +40,14 @@ class KnownKey(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class MachineRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What is known of a node's name. It outlives the node, so that no other key can take that name unnoticed."""
+    """What is known of a node's name. It outlives the node, so that no other key can take that name unnoticed.
+
+    A removed node that `shares_key` with a member keeps its keys through rotations, since it may hold the new secret.
+    """
 
     keys: tuple[KnownKey, ...] = ()
     is_banned: bool = False
+    shares_key: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class RemovedKey(msgspec.Struct, frozen=True, kw_only=True, gc=False):

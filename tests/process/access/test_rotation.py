@@ -152,7 +152,8 @@ def test_impostors_neither_get_nor_rotate_the_secret(site):
     for flags in ("--yes", "--to bob,cyd"):
         assert "bob has presented several keys" in site.rotate(flags, status=1)
     assert site.secret() == site.old
-    receiving, _, others = site.rotate(f"--to {site.key('bob')},cyd").partition("These do not:")
+    assert "is not responding" in site.rotate(f"--to {site.key('bob')},cyd", status=1)
+    receiving, _, others = site.rotate(f"--to {site.key('bob')},cyd --force").partition("These do not:")
     assert site.key("cyd") in receiving
     assert site.key("thief") in others
     assert site.secret("cyd") == site.secret() != site.old

@@ -95,6 +95,10 @@ def remaining(
     keys -= _left_out(machines, names, force=force) - {own_key}
     removed = {as_recipient(one) for one in holders if one.status == "removed"}
     kept = tuple(one for one in begun.recipients if one.key in keys and one not in removed)
+    # A machine that was renamed just before the rotation is in it under both names.
+    online = {as_recipient(one) for one in holders if one.status == "online"}
+    confirming = {one.key for one in kept if one.node_id is not None and one in online}
+    kept = tuple(one for one in kept if one in online or one.node_id is None or one.key not in confirming)
     for key in sorted(() if force else {one.key for one in begun.recipients} & machines.keys()):
         _refuse_shared_key(machines[key])
     included = {name for one in kept for name in (one.node_id, fingerprint(one.key))}
