@@ -82,7 +82,8 @@ def conclusion(findings: list[Finding]) -> str:
 
 def examine(coordinator: str | None) -> list[Finding]:
     """All findings, the most important first."""
-    report = report_machine()
+    report, writer = report_machine(), check_coordinator(coordinator)
+    is_reached = (writer.name, writer.state) != ("coordinator", "missing")
     return [
         *check_userfaultfd(report),
         check_page_size(resource.getpagesize()),
@@ -90,8 +91,8 @@ def examine(coordinator: str | None) -> list[Finding]:
         check_processors(usable_processors()),
         check_ports(PORT_FIRST, PORT_LAST),
         check_congestion(_ROOT),
-        check_coordinator(coordinator),
-        *check_coordinators(coordinator),
+        writer,
+        *(check_coordinators(coordinator) if is_reached else ()),
         *check_encryption(coordinator),
         *check_reachability(coordinator),
         *check_programs(),
