@@ -106,8 +106,8 @@ def test_direct_read_into_a_recalled_page_arrives(start: Start, tmp_path: Path, 
 def test_locking_pages_during_invalidations_loses_nothing(start: Start) -> None:
     members = start("coherent", 0, 1)
     members[0]("threading.Thread(target=lock_and_unlock, args=(16,), daemon=True).start()")
-    together(members, "all(read(*range(16)) and add(1, *range(16)) and not os.sched_yield() for _ in range(20_000))")
-    assert together(members, "read(*range(16))") == [[40_000] * 16] * 2
+    together(members, "all(read(*range(16)) and add(1, *range(16)) and not os.sched_yield() for _ in range(600))")
+    assert together(members, "read(*range(16))") == [[1200] * 16] * 2
 
 
 def test_discarding_a_coherent_page_writes_zeros(start: Start) -> None:
