@@ -1,6 +1,6 @@
 """Times the solver of `examples/pager_stencil.py`: `python -m benches.ranges.stencil ROWS COLUMNS 0|1|local`.
 
-It runs as that node of two, or as two processes on local shared memory. Each node prints JSON.
+It runs as that node of two, or as two processes on local shared memory. Node 0 prints JSON.
 """
 
 import json
@@ -24,7 +24,8 @@ def solve(memory: mmap.mmap, node: int, shape: tuple[int, int]) -> None:
     # The same again, without the first writes.
     halfway = time.perf_counter()
     example["solve"](memory, node, 2, shape, STEPS)
-    print(json.dumps({"first_s": halfway - started, "again_s": time.perf_counter() - halfway}), flush=True)
+    if node == 0:
+        print(json.dumps({"first_s": halfway - started, "again_s": time.perf_counter() - halfway}), flush=True)
 
 
 def main() -> None:

@@ -4,14 +4,13 @@ import os
 from collections.abc import Callable
 from functools import partial
 
-import weft
 from benches.rounds import ROUNDS, Row, Sample, floor_program, heading, in_turn, shown
 from harness import network
 from harness.clusters import DEADLINE_S, ENCRYPTED, Cluster, Host, reply
 from harness.unavailable import Unavailable
 
 MODES = ("first-touch", "coherent")
-FIGURES = {"first_us": "first write", "scan_us": "first write, in order", "read_us": "remote read"}
+FIGURES = {"first_us": "first write", "scan_us": "in order", "read_us": "remote read"}
 SHAPES = ((32_768, 512), (4_096, 4_096))
 """Each grid has 128 MiB. A row of the first is one page, and one of the second eight."""
 DELAY_MS = 0.25
@@ -25,9 +24,7 @@ def run() -> list[Row]:
 def faults() -> list[Row]:
     """Each round runs the floor, `set_owner` and both modes. The manager reads in the last two runs."""
     heading("shared ranges (two pagers, encrypted; the floor is a fault over plain TCP in C)")
-    with Cluster(ENCRYPTED, 0, 0) as cluster:
-        with weft.Client(cluster.url, secret=cluster.secret) as client:
-            client.found_cluster(name="weft")
+    with Cluster(ENCRYPTED, 1, 2) as cluster:
         programs: dict[str, Callable[[], Sample]] = {
             "floor": partial(floor_program, "paging", "unpinned", "random", 1, 0, 6_000, "cubic", "thread", "block"),
             **{mode: partial(cluster.measure, "benches.ranges.faults", mode, 1) for mode in ("set_owner", *MODES)},
@@ -40,8 +37,8 @@ def faults() -> list[Row]:
 
     floor, today = ("floor", "p50_us"), ("set_owner", "read_us")
     rows = shown(
-        *(row(f"{name}, {mode[:5]}", floor, (mode, key)) for mode in MODES for key, name in FIGURES.items()),
-        row("change of owner", floor, ("coherent", "change_us")),
+        *(row(f"{mode}, {name}", floor, (mode, key)) for mode in MODES for key, name in FIGURES.items()),
+        row("coherent, change of owner", floor, ("coherent", "change_us")),
     )
     heading("a remote read, against one after set_owner")
     names = {mode: mode for mode in MODES} | {f"{mode} 0": f"{mode}, by manager" for mode in MODES}

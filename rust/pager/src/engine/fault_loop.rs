@@ -85,6 +85,7 @@ pub struct FaultLoop<M> {
     /// How soon each lender's replies and faults came lately, which decides whether polling for them pays.
     reply_spins: [Spin; LENDER_HISTORIES],
     fault_spin: Spin,
+    peer_spin: Spin,
     follower: CpuFollower,
     last_fault: Instant,
     /// How many pages wait for the memory's resolver.
@@ -115,6 +116,7 @@ impl<M: Served> FaultLoop<M> {
             userfaultfd,
             reply_spins: std::array::from_fn(|_| Spin::new(options.spin).that_takes_turns().that_checks_cpu()),
             fault_spin: Spin::new(options.spin),
+            peer_spin: Spin::new(options.spin).that_serves().that_checks_cpu(),
             follower: CpuFollower::new(Cpus::allowed().ok().filter(|_| options.follows)),
             resolving: 0,
             faults: Vec::new(),
@@ -150,6 +152,7 @@ impl<M: Served> FaultLoop<M> {
         // With several faults pending, the program's other threads need the CPUs. A thread on this CPU cannot fault while
         // the loop polls.
         let idle = match self.table.waiting() + self.resolving {
+            0 if self.serves_peers() => self.await_peers(),
             0 if !self.follower.shares_cpu() => self.reactor.wait(Some(&mut self.fault_spin)),
             1 => self.await_reply(),
             _ => self.reactor.wait(None),
@@ -175,6 +178,22 @@ impl<M: Served> FaultLoop<M> {
             self.turn(None)?;
         }
         Ok(())
+    }
+
+    /// Whether the next event is more likely a peer's request than a fault.
+    fn serves_peers(&mut self) -> bool {
+        self.memory.resolver().is_some() && self.reactor.now().saturating_duration_since(self.last_fault) > FOLLOWED_MAX
+    }
+
+    /// Waits for that, and polls as a lender does.
+    fn await_peers(&mut self) -> io::Result<Duration> {
+        let Some(resolver) = self.memory.resolver() else { return self.reactor.wait(None) };
+        let waited =
+            self.reactor.wait_or_receive(Some(&mut self.peer_spin), Some(&mut |reactor| resolver.poll(reactor)))?;
+        if self.peer_spin.should_check_cpu() && !resolver.shares_cpu() {
+            self.peer_spin.peer_has_other_cpu();
+        }
+        Ok(waited)
     }
 
     /// Waits while a single fault is pending, and polls its lender first if that has paid lately.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::{Access, Ask, Member, Phase, Purpose};
+use super::{Access, Ask, Habit, Member, Phase, Purpose};
 use crate::sharing::frames::{Answer, Content, Want};
 use crate::sharing::{Fetched, Host, Loss, Mode, Reply, Resolution};
 
@@ -12,6 +12,9 @@ use crate::sharing::{Fetched, Host, Loss, Mode, Reply, Resolution};
 const RESERVED_PART: u32 = 4;
 const RESERVED_MIN: Duration = Duration::from_micros(200);
 const RESERVED_MAX: Duration = Duration::from_millis(2);
+/// How many pages one fault requests ahead, and how often a page is requested ahead before a fault has to confirm its habit.
+const AHEAD_PAGES_MAX: u64 = 32;
+const HABIT_CREDIT: u8 = 15;
 
 impl Member {
     /// A thread has waited for `page` since that time.
@@ -33,10 +36,11 @@ impl Member {
         } else if self.faulting.insert(page) {
             let want = if is_write || self.pages.get(page).is_discarded { Want::Write } else { Want::Read };
             self.request(want, page..self.run_end(page), Purpose::Fault(Some(since)));
+            self.request_ahead(page, is_write);
         } else if let Some(ask) =
             self.asks.values_mut().find(|ask| ask.pages.start == page && ask.purpose == Purpose::Fault(None))
         {
-            // The page has timed out before, and the program has discarded its mark.
+            // The page was requested ahead, or has timed out and lost its mark.
             ask.purpose = Purpose::Fault(Some(since));
         }
     }
@@ -150,6 +154,22 @@ impl Member {
         }
     }
 
+    /// Requests the pages after a fault that faulted in the same way before, such as the rest of a row that two nodes exchange.
+    fn request_ahead(&mut self, faulted: u64, is_write: bool) {
+        for page in faulted + 1..(faulted + 1 + AHEAD_PAGES_MAX).min(self.terms.pages) {
+            let habit = self.pages.get(page).habit;
+            if habit.credit == 0
+                || habit.is_write != is_write
+                || self.allows(page, is_write)
+                || !self.faulting.insert(page)
+            {
+                return;
+            }
+            self.pages.entry(page).habit.credit -= 1;
+            self.request(if is_write { Want::Write } else { Want::Read }, page..page + 1, Purpose::Fault(None));
+        }
+    }
+
     /// The end of the pages that a fault claims. It takes as many as this member has used just before it, so a sequential scan
     /// doubles its runs.
     fn run_end(&self, page: u64) -> u64 {
@@ -222,6 +242,10 @@ impl Member {
     fn count(&mut self, ask: &Ask, owner: Option<u32>, is_taken: bool, is_fetched: bool, host: &mut impl Host) {
         let Purpose::Fault(Some(since)) = ask.purpose else { return };
         if let Some(owner) = owner {
+            if self.terms.mode == Mode::Coherent {
+                self.pages.entry(ask.pages.start).habit =
+                    Habit { is_write: ask.want == Want::Write, credit: HABIT_CREDIT };
+            }
             self.heat.count(ask.pages.start, if is_taken { self.node } else { owner }, is_taken && owner != self.node);
         }
         let waited = host.now().saturating_duration_since(since);

@@ -41,6 +41,15 @@ struct Page {
     is_doubtful: bool,
     /// Whether the program has discarded a coherent page, which becomes zero once this member may write it.
     is_discarded: bool,
+    habit: Habit,
+}
+
+/// The last remote fault on a coherent page, which is likely to recur together with those of its neighbours.
+#[derive(Clone, Copy, Debug, Default)]
+struct Habit {
+    is_write: bool,
+    /// How often the page may still be requested ahead. No fault shows whether that was useful, so the count only falls.
+    credit: u8,
 }
 
 impl Page {
@@ -52,7 +61,7 @@ impl Page {
 /// Why a member asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
-    /// A thread waits since this time, unless the fault has timed out.
+    /// A thread waits since this time, unless the fault has timed out, or is only expected.
     Fault(Option<Instant>),
     Call(u64),
     /// The pages had content before the pager started.

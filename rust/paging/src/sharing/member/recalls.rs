@@ -103,7 +103,7 @@ impl Member {
                 return None;
             }
             let (is_mapped, is_discarded) = (state.is_mapped && !unmaps, state.is_discarded);
-            state = Page { access: Access::None, is_mapped, is_discarded, ..Page::default() };
+            state = Page { access: Access::None, is_mapped, is_discarded, habit: state.habit, ..Page::default() };
             self.stored.remove(&page);
             self.heat.forget_owner(page);
         } else if recall.action == Action::Share && state.access == Access::Exclusive && (unmaps || !state.is_written) {
