@@ -5,6 +5,7 @@ import os
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -270,9 +271,12 @@ def test_sparse_terabyte_takes_memory_only_for_touched_pages(start: Start) -> No
 
 def test_buffers_of_one_size_are_separate_ranges(pool: Pool) -> None:
     buffers = [mmap.mmap(-1, 8192) for _ in range(4)]
-    with ExitStack() as stack, pytest.warns(UserWarning, match=r"joins the range default\.2"):
-        for index, memory in enumerate(buffers):
-            stack.enter_context(weft.start_pager(memory, 8192, index // 2, 2, pool.url, secret=pool.secret))
+    with ExitStack() as stack:
+        start = partial(weft.start_pager, size_bytes=8192, total_nodes=2, coordinator_url=pool.url, secret=pool.secret)
+        for node in (0, 1):
+            stack.enter_context(start(buffers[2 * node], node_id=node))
+            with pytest.warns(UserWarning, match=r"joins the range default\.2"):
+                stack.enter_context(start(buffers[2 * node + 1], node_id=node))
         buffers[0][0], buffers[1][0] = 1, 2
         assert (buffers[2][0], buffers[3][0]) == (1, 2)
 

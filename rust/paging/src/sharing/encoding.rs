@@ -143,7 +143,7 @@ enums! {
     }
     Mode { 0 => FirstTouch, 1 => Coherent, }
     Want { 0 => Read, 1 => Write, 2 => Claim, 3 => Owner, 4 => HandOver, }
-    Action { 0 => Inspect, 1 => Share, 2 => DiscardBlank, 3 => Discard, 4 => HandOver, }
+    Action { 0 => Inspect, 1 => Share, 2 => DiscardBlank, 3 => Discard, }
     Found { 0 => Nothing, 1 => Blank, 2 => Doubtful, 3 => Written { bytes }, }
     Content { 0 => Blank, 1 => Written { bytes }, }
 }

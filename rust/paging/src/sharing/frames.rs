@@ -117,8 +117,6 @@ pub enum Action {
     DiscardBlank,
     /// The member stops being a holder.
     Discard,
-    /// The same, but its program keeps the page as ordinary memory.
-    HandOver,
 }
 
 /// What a holder has.

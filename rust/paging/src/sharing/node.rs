@@ -51,7 +51,8 @@ pub struct Node {
     /// The manager that the member has greeted, and the last one that was about to stop.
     greeted: Option<Serial>,
     retiring: Option<Serial>,
-    /// The members that are gone, and of which the manager has not said that they stopped. It says that before its next roster.
+    /// The members that are gone, and of which the manager has not said that they stopped. It says that before it sends a
+    /// roster without them.
     unexplained: BTreeSet<Serial>,
     sessions: BTreeMap<Link, Session>,
     /// How the membership has ended.
@@ -316,8 +317,12 @@ impl Node {
                 self.retiring = self.greeted;
                 self.member.outbox.extend(self.greeted.map(|serial| ToManager::Seen { serial }));
             }
-            ToMember::Welcome { .. } => self.unexplained.clear(),
-            ToMember::Members { .. } if !std::mem::take(&mut self.unexplained).is_empty() => self.member.doubt(),
+            ToMember::Welcome { ref roster, .. } | ToMember::Members { ref roster } => {
+                if self.unexplained.iter().any(|serial| roster.is_gone(*serial)) {
+                    self.member.doubt();
+                }
+                self.unexplained.retain(|serial| !roster.is_gone(*serial));
+            }
             _ => {}
         }
         self.member.receive(frame, host);

@@ -216,7 +216,7 @@ impl Manager {
             (_, Want::Read | Want::Write) if mode == Mode::Coherent => self.plan_coherent(transaction, entry),
             (false, Want::HandOver) if self.staying() == 0 => Step::Answer(Answer::NoHeir),
             (false, Want::HandOver) => {
-                recall(entry.holders & own, Action::HandOver, mode == Mode::FirstTouch || entry.holders == own)
+                recall(entry.holders & own, Action::Discard, mode == Mode::FirstTouch || entry.holders == own)
             }
             (false, Want::Read) => recall(entry.holders, Action::Share, true),
             (false, Want::Write | Want::Claim) => recall(entry.holders, Action::DiscardBlank, want == Want::Write),

@@ -76,6 +76,8 @@ impl Member {
                 self.count(&ask, owner, is_exclusive, content.is_some(), host);
                 self.granted(&ask, page..end, is_exclusive, content, host);
             }
+            // It has inherited the page meanwhile, and its first touch is over.
+            (Answer::Copied { .. }, _) if self.pages.get(page).is_mapped => host.wake(page),
             (Answer::Copied { bytes, owner }, _) => {
                 self.count(&ask, Some(owner), false, true, host);
                 let is_mapped = host.install(page, Some(&bytes), ask.want == Want::Write);
@@ -112,6 +114,9 @@ impl Member {
     /// Makes a page raise SIGBUS. Only a missing page can, so a read-only copy is stored meanwhile.
     pub(super) fn give_up(&mut self, page: u64, loss: Loss, host: &mut impl Host) {
         let state = self.pages.get(page);
+        if state.is_mapped && self.phase != Phase::Joined {
+            return host.unprotect(page);
+        }
         if state.is_mapped && (self.terms.mode == Mode::FirstTouch || state.access == Access::Exclusive) {
             return self.map(page, host);
         }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Access, Member, Page};
+use super::{Access, Member, Page, Phase};
 use crate::sharing::frames::{Action, Found, Recall, ToManager};
 use crate::sharing::{Bytes, Fetched, Host, Mode};
 
@@ -69,7 +69,9 @@ impl Member {
         if state.access == Access::None {
             return Some(Found::Nothing);
         }
-        let unmaps = self.terms.mode == Mode::Coherent && recall.action != Action::HandOver;
+        // The program of a member that is leaving does not use the range, and keeps its pages as ordinary memory.
+        let is_coherent = self.terms.mode == Mode::Coherent;
+        let unmaps = is_coherent && self.phase == Phase::Joined;
         let is_writable = state.is_mapped && state.access == Access::Exclusive && state.is_written;
         // Without write protection, only its content tells whether a page was written.
         let may_be_written = self.terms.mode == Mode::FirstTouch && state.is_mapped && !state.is_written;
@@ -94,9 +96,9 @@ impl Member {
             _ if found == Found::Nothing => false,
             Action::Inspect => true,
             // A first touch must not get zeros without asking, once another member can write its own copy.
-            Action::Share => self.terms.mode == Mode::Coherent || state.is_written || state.is_mapped,
+            Action::Share => is_coherent || state.is_written || state.is_mapped,
             Action::DiscardBlank => state.is_written,
-            Action::Discard | Action::HandOver => false,
+            Action::Discard => false,
         };
         if !keeps {
             if unmaps && state.is_mapped && !host.discard(page) {
@@ -106,7 +108,10 @@ impl Member {
             state = Page { access: Access::None, is_mapped, is_discarded, habit: state.habit, ..Page::default() };
             self.stored.remove(&page);
             self.heat.forget_owner(page);
-        } else if recall.action == Action::Share && state.access == Access::Exclusive && (unmaps || !state.is_written) {
+        } else if recall.action == Action::Share
+            && state.access == Access::Exclusive
+            && (is_coherent || !state.is_written)
+        {
             state.access = Access::Shared;
         }
         *self.pages.entry(page) = state;
