@@ -50,7 +50,7 @@ def prepare(step: Step, terminal: Terminal, machine: Machine, stack: ExitStack) 
             pytest.skip("needs /dev/fuse")
     elif step.typed.startswith("python mean.py"):
         limit_memory(terminal, 512 << 20, stack)
-    elif step.typed.startswith("python examples/"):
+    elif step.typed.startswith("python examples/") and not (machine.home / "examples").exists():
         (machine.home / ".build").mkdir()
         for name in ("Makefile", "examples", "rust"):
             (machine.home / name).symlink_to(ROOT / name)
