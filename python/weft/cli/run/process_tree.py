@@ -4,6 +4,8 @@ import contextlib
 import io
 import os
 from collections.abc import Iterator, Set
+from functools import cache
+from pathlib import Path
 
 
 def descendants(process: int, without: Set[int] = frozenset()) -> Iterator[int]:
@@ -17,6 +19,8 @@ def descendants(process: int, without: Set[int] = frozenset()) -> Iterator[int]:
 
 def children(process: int) -> list[int]:
     """The children of all its threads. Samplers call this for every process, so it avoids `pathlib` and decoding."""
+    if not _is_own_proc():
+        return []
     words = list[bytes]()
     # A process or a thread may have exited, or this kernel does not list children.
     with contextlib.suppress(OSError):
@@ -24,6 +28,15 @@ def children(process: int) -> list[int]:
             with contextlib.suppress(OSError), io.FileIO(f"/proc/{process}/task/{thread}/children") as file:
                 words += file.readall().split()
     return list(map(int, words))
+
+
+@cache
+def _is_own_proc() -> bool:
+    """In the `/proc` of an outer PID namespace, this namespace's numbers are those of unrelated processes."""
+    try:
+        return Path("/proc/self").readlink().name == str(os.getpid())
+    except OSError:
+        return False
 
 
 def reap_orphans(without: Set[int]) -> None:

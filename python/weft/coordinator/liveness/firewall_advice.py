@@ -44,8 +44,13 @@ def describe(failures: Failures, left_out: frozenset[NodeId], stopped: frozenset
     return troubles
 
 
+def drops_large_packets(error: str) -> bool:
+    """Whether an error shows a wrong MTU. That also stops large heartbeats, although the node is running."""
+    return _LARGE_PACKETS in error
+
+
 def _remedy(node_id: NodeId, error: str, *, is_stopped: bool) -> str:
-    if is_stopped:
+    if is_stopped and not drops_large_packets(error):
         return "It has stopped sending heartbeats too: check that the machine is on, and run `weft up` there."
     return _other_remedy(error) or (
         f"Open this port in the firewall of {node_id}, or run `weft up --host ADDRESS` there with an address that "
@@ -55,7 +60,7 @@ def _remedy(node_id: NodeId, error: str, *, is_stopped: bool) -> str:
 
 def _other_remedy(error: str) -> str | None:
     """The remedy for an error that shows that the port is open."""
-    if _LARGE_PACKETS in error:
+    if drops_large_packets(error):
         return MTU_REMEDY
     return _HANDSHAKE if error.startswith(HANDSHAKE_FAILED) else None
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from weft.api.heartbeat import UnreachablePeer
 from weft.config import join_address
-from weft.coordinator.liveness.firewall_advice import Failures, describe
+from weft.coordinator.liveness.firewall_advice import Failures, describe, drops_large_packets
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
@@ -100,7 +100,9 @@ class Reachability:
         if self._judged is None or self._judged[0] != key:
             current = self._current(silent)
             lenders = [node.node_id for node in state.nodes.values() if can_lend(node, silent) and node.lend_bytes]
-            left_out = cut_off([Failure(*pair) for pair in current], lenders, self._joined_at_ms)
+            left_out = cut_off(
+                [Failure(*pair) for pair in current if pair[1] not in silent], lenders, self._joined_at_ms
+            )
             self._judged = (key, _Judgement(left_out, describe(current, left_out, stopped)))
         return self._judged[1]
 
@@ -151,7 +153,7 @@ class Reachability:
             for source, failures in sorted(self._failures.items())
             if source not in silent
             for target, one in failures.items()
-            if target not in silent
+            if (target not in silent or drops_large_packets(one.error))
             and not is_offline(state, target)
             and (endpoint := state.endpoints.get(target)) is not None
             and endpoint.tcp is not None
