@@ -2,9 +2,12 @@
 
 import ast
 import mmap
+import os
 import signal
 from dataclasses import dataclass
 from pathlib import Path
+
+import pytest
 
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS
@@ -17,6 +20,12 @@ SIGBUS = -1
 
 def arguments(library: Path, node: int, nodes: int, size_bytes=4 << 20, flags=mmap.MAP_PRIVATE) -> list[str]:
     return [*map(str, (library, node, nodes, size_bytes, flags))]
+
+
+def skip_if_unsupported(failure: object) -> None:
+    """Where paging is required, as in CI, the caller's assertion fails instead."""
+    if "NotSupported" in str(failure) and not os.environ.get("PAGING_REQUIRED"):
+        pytest.skip(str(failure))
 
 
 @dataclass

@@ -16,7 +16,7 @@ from harness.processes import ROOT
 from harness.unavailable import Unavailable
 from harness.waiting import wait_until
 from tests.process.ordinary_user import as_ordinary_user
-from tests.process.pager.members import PROGRAM, SIGBUS, Member, arguments, together
+from tests.process.pager.members import PROGRAM, SIGBUS, Member, arguments, skip_if_unsupported, together
 from weft.cli.demo.crew import Child
 
 pytestmark = pytest.mark.process
@@ -45,8 +45,7 @@ def run(host: Host, *program: object) -> Child:
 def members(hosts: list[Host], library: Path) -> list[Member]:
     members = [Member(run(host, PROGRAM, *arguments(library, node, 4))) for node, host in enumerate(hosts)]
     failures = together(members, "start(sharing='coherent')", SLOW_S)
-    if str(failures[0]).startswith("NotSupported"):
-        pytest.skip(failures[0])
+    skip_if_unsupported(failures[0])
     assert failures == [None] * 4
     assert together(members, "os.getuid(), weft.client.security.is_encrypting()") == [(65534, True)] * 4
     return members
@@ -58,8 +57,7 @@ def test_solver_matches_one_process(hosts: list[Host]) -> None:
     alone = example["solve"](mmap.mmap(-1, example["size_of"](1, shape)), 0, 1, shape, example["STEPS"])
     nodes = [run(host, STENCIL, node, 4) for node, host in enumerate(hosts)]
     statuses = [node.wait(SLOW_S) for node in nodes]
-    if "NotSupported" in nodes[0].last_line:
-        pytest.skip(nodes[0].last_line)
+    skip_if_unsupported(nodes[0].last_line)
     assert statuses == [0] * 4, [node.lines for node in nodes]
     assert nodes[0].last_line == f"result: {hashlib.sha256(alone).hexdigest()[:16]}"
 

@@ -14,7 +14,7 @@ import pytest
 import weft
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, Pool
-from tests.process.pager.members import SIGBUS, Member, arguments, together
+from tests.process.pager.members import SIGBUS, Member, arguments, skip_if_unsupported, together
 from tests.process.pager.test_pager import register, rust_example
 from weft.model.errors import BadArgument, NotSupported
 
@@ -38,8 +38,7 @@ def start(pool: Pool, library: Path) -> Iterator[Start]:
         ]
         for member in members if sharing else ():
             failure = member(f"start(sharing={sharing!r})")
-            if str(failure).startswith("NotSupported"):
-                pytest.skip(failure)
+            skip_if_unsupported(failure)
             assert failure is None
         return members
 
