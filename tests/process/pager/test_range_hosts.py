@@ -5,6 +5,7 @@ import mmap
 import runpy
 import shlex
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -63,9 +64,13 @@ def test_solver_matches_one_process(hosts: list[Host]) -> None:
 
 
 def test_concurrent_increments_lose_nothing(members: list[Member]) -> None:
-    count = sum(together(members, "increment(5, turns=50, threads=2)", SLOW_S))
-    assert together(members, "read(5)") == [[count]] * 4
-    assert sum(together(members, "pager.stats().hot_pages[0].owner_changes")) > 20
+    count, owner_changes, deadline = 0, 0, time.monotonic() + SLOW_S
+    # On a busy machine the nodes may run one after another, so one round need not contend for the page.
+    while owner_changes <= 20:
+        assert time.monotonic() < deadline, f"the page changed owners only {owner_changes} times"
+        count += sum(together(members, "increment(5, turns=50, threads=2)", SLOW_S))
+        assert together(members, "read(5)") == [[count]] * 4
+        owner_changes = sum(together(members, "pager.stats().hot_pages[0].owner_changes"))
     assert sum(together(members, "call('race', 100, 300)", SLOW_S)) == 300
 
 
