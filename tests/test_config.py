@@ -311,8 +311,6 @@ def test_missing_home_names_data_directory_variable(monkeypatch: pytest.MonkeyPa
         data_directory({})
 
 
-def test_coordinator_of_a_shared_journal_does_not_fall_back_to_a_new_one(tmp_path):
+def test_coordinator_of_a_shared_journal_still_defaults_to_sqlite(tmp_path: Path) -> None:
     (tmp_path / "postgres-weft.tail").touch()
-    with pytest.raises(Misconfigured, match="would create a new cluster"):
-        read_coordinator_settings({"WEFT_DATA_DIR": str(tmp_path)})
-    assert not read_coordinator_settings({"WEFT_DATA_DIR": str(tmp_path), "WEFT_JOURNAL": "sqlite"}).journal.is_shared
+    assert not read_coordinator_settings({"WEFT_DATA_DIR": str(tmp_path)}).journal.is_shared

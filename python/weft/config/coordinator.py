@@ -34,7 +34,6 @@ from weft.config.credentials import (
     token_file_of,
 )
 from weft.config.reading import clean, parse_path, path_of, port_text_of, text_of
-from weft.config.used_journals import last_used_shared_journal
 from weft.config.values import choice_of, count_of, is_set
 from weft.model.constants import COORDINATOR_HOST, COORDINATOR_PORT
 from weft.model.errors import Misconfigured
@@ -130,12 +129,6 @@ def read_coordinator_settings(
     bind_host = host or env_host or COORDINATOR_HOST
     bind_port = parse_port(str(port), "--port") if port is not None else env_port
     directory = parse_path(data_dir, "--data-dir") if data_dir else data_directory(env)
-    if journal is None and not text_of(env, "WEFT_JOURNAL") and last_used_shared_journal(directory):
-        raise Misconfigured(
-            f"the coordinator of {directory} last ran on PostgreSQL or NATS, and would create a new cluster now; set "
-            "WEFT_JOURNAL as at its last start, or to `sqlite` if you want that",
-            variable="WEFT_JOURNAL",
-        )
     open_to_others = not is_loopback(bind_host)
     profile = read_profile(env)
     given = find_keyring(env, directory)

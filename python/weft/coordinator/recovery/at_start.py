@@ -30,6 +30,7 @@ from weft.availability.layers import MemoryLayer
 from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.availability.log_comparison import LogComparison, spell_differing
 from weft.config import SECRET_FILE, CoordinatorSettings
+from weft.config.used_journals import last_used_shared_journal
 from weft.coordinator.recovery.catch_up import PrunedBetween, catch_up
 from weft.coordinator.recovery.offline_commands import advise_lost_secret, choose_log
 from weft.coordinator.recovery.rebuild import Restored, restore_from_layers, throttled, throttled_progress
@@ -64,6 +65,7 @@ async def recover_log(
 ) -> None:
     """Complete the log from the layers, or restore it if the journal is empty or damaged. Raises `JournalFailed`."""
     if shared is None and snapshots is not None:
+        _warn_of_shared_journal(settings, log)
         await asyncio.to_thread(finish_exchange_if_any, settings.data_dir, snapshots)
     lasting = [layer for layer in layers if not isinstance(layer, MemoryLayer)]
     if lasting and settings.is_secret_kept:
@@ -120,6 +122,14 @@ async def recover_log(
             **error.facts,
         ) from error
     _tell(log, "the journal held no log; it was restored from the layers", restored)
+
+
+def _warn_of_shared_journal(settings: CoordinatorSettings, log: Log) -> None:
+    if last_used_shared_journal(settings.data_dir):
+        log.warning(
+            "this coordinator last ran on PostgreSQL or NATS, and now uses a separate SQLite journal; to rejoin "
+            "its cluster, stop it and set WEFT_JOURNAL as at its last start"
+        )
 
 
 async def _fetch_snapshot(
