@@ -1,5 +1,6 @@
 """A batch that was not written with the cluster's secret is never returned, and so never applied or published."""
 
+import hmac
 from pathlib import Path
 
 import pytest
@@ -11,12 +12,13 @@ from tests.api_client import node_body, running_coordinator
 from tests.coordinator.test_recovering import offline_ledger
 from weft.journal import Journal, MemoryJournal, SqliteJournal
 from weft.journal.authentication import AuthenticatedJournal
-from weft.model.batch import Batch, Entry, SealedBatch, seal
+from weft.model.batch import Batch, Entry, SealedBatch, seal, unseal
 from weft.model.celestia_namespace import derive_namespace
-from weft.model.errors import JournalDamaged, Misconfigured
+from weft.model.errors import JournalDamaged, LaterVersion, Misconfigured
 from weft.model.events import NodeRemoved
 from weft.model.ids import NodeId, Position
 from weft.model.keyring import Keyring, Phase, successor
+from weft.receipts import derive_seed
 from weft.runtime.closing import closing
 
 RELEASED = core_with_nodes("1", "2").log
@@ -27,6 +29,11 @@ OTHER = Keyring((b"another secret",))
 
 def opened(journal: Journal, keyring: Keyring = KEYRING, *, is_shared: bool = True) -> AuthenticatedJournal:
     return AuthenticatedJournal(journal, lambda: keyring, is_shared=is_shared)
+
+
+def sign(batch: Batch, keyring: Keyring) -> SealedBatch:
+    (signer := opened(MemoryJournal(), keyring)).begin_signing()
+    return signer.seal(batch)
 
 
 async def next_batch(journal: Journal) -> Batch:
@@ -40,7 +47,7 @@ async def log_signed_by(*keyrings: Keyring) -> MemoryJournal:
     """A released log, and then one batch under each keyring."""
     await append_all(journal := MemoryJournal(), RELEASED)
     for keyring in keyrings:
-        sealed = opened(journal, keyring, is_shared=False).seal(await next_batch(journal))
+        sealed = sign(await next_batch(journal), keyring)
         await journal.append(sealed, await journal.tail())
     return journal
 
@@ -60,25 +67,57 @@ async def test_forged_batch_cannot_follow_a_signed_one(forgery: str, count_max: 
     forged = {
         "unsigned": seal(replace(RELEASED[-1].batch, position=batch.position, parent=batch.parent)),
         "copied signature": seal(batch),
-        "another secret": opened(journal, OTHER, is_shared=False).seal(batch),
+        "another secret": sign(batch, OTHER),
     }[forgery]
     await journal.append(forged, await journal.tail())
     with pytest.raises(JournalDamaged, match=f"position {batch.position} was not written with this cluster's secret"):
         await read_all(opened(journal), count_max)
+    # A rebuild does not overwrite a shared journal.
+    with pytest.raises(JournalDamaged, match="--from layers` with an unused schema or stream"):
+        await read_all(opened(journal), count_max)
 
 
-async def test_released_shared_log_stays_readable_for_earlier_versions() -> None:
-    journal = opened(await log_signed_by())
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_released_log_stays_readable_for_earlier_versions(is_shared: bool) -> None:
+    journal = opened(await log_signed_by(), is_shared=is_shared)
     assert await read_all(journal) == RELEASED
     assert journal.seal(await next_batch(journal)).batch.format == 1
     assert journal.seal(RELEASED[0].batch).batch.format == 2
+
+
+def test_signature_is_hmac_under_an_hkdf_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Stored journals depend on these bytes. The derivation is checked against test case 1 of RFC 5869."""
+    sealed = sign(RELEASED[0].batch, OTHER)
+    extracted = hmac.digest(b"weft/1 signing key", b"another secret", "sha256")
+    key = hmac.digest(extracted, b"hmac journal\x01", "sha256")
+    assert sealed.body[-32:] == sealed.batch.verifier == hmac.digest(key, sealed.body[:-32], "sha256")
+    assert unseal(sealed.body, Position(1)) == sealed
+    monkeypatch.setattr("weft.receipts.signing_keys._SALT", bytes(range(13)))
+    derived = derive_seed(b"\x0b" * 22, bytes(range(0xF0, 0xFA)))
+    assert derived.hex() == "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf"
+
+
+async def test_no_byte_of_a_signed_batch_can_be_changed() -> None:
+    *before, last = await read_all(await log_signed_by(KEYRING, KEYRING))
+
+    async def read_with(body: bytes) -> None:
+        await append_all(journal := MemoryJournal(), [*before, unseal(body, last.batch.position)])
+        await read_all(opened(journal))
+
+    await read_with(last.body)
+    for index in range(len(last.body)):
+        body = bytearray(last.body)
+        body[index] ^= 1
+        with pytest.raises((JournalDamaged, LaterVersion, Misconfigured)):
+            await read_with(bytes(body))
 
 
 async def test_shared_log_of_another_secret_is_refused() -> None:
     journal = await log_signed_by(KEYRING)
     with pytest.raises(Misconfigured, match="written with another secret"):
         await read_all(opened(journal, OTHER))
-    assert await read_all(opened(journal, OTHER, is_shared=False)) == await read_all(journal)
+    assert await read_all(exclusive := opened(journal, OTHER, is_shared=False)) == await read_all(journal)
+    assert exclusive.seal(await next_batch(journal)).body == sign(await next_batch(journal), OTHER).body
 
 
 @pytest.mark.parametrize("count_max", [1, 2, 100])

@@ -20,17 +20,29 @@ _UNOPTIMIZED = {
 
 def python_of(commit: str) -> Path:
     """Return the Python that has this release installed, and build it if need be: a few minutes the first time."""
-    known = subprocess.run(
-        ["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=_ROOT, capture_output=True, check=False
-    )
-    if known.returncode != 0:
-        pytest.skip(f"commit {commit} is not in this clone")
+    _require(commit)
     folder = _ROOT / ".build" / "releases" / commit
     folder.parent.mkdir(parents=True, exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # Another worker may be building it, within its own deadline.
         _build(commit, folder)
     return folder / ".venv" / "bin" / "python"
+
+
+def package_of(commit: str, folder: Path) -> Path:
+    """Extract a release's Python package, and return its entry for PYTHONPATH. A coordinator needs no Rust core."""
+    _require(commit)
+    archive = subprocess.run(["git", "archive", commit, "python"], cwd=_ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "--extract", "--directory", str(folder)], input=archive.stdout, check=True)
+    return folder / "python"
+
+
+def _require(commit: str) -> None:
+    known = subprocess.run(
+        ["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=_ROOT, capture_output=True, check=False
+    )
+    if known.returncode != 0:
+        pytest.skip(f"commit {commit} is not in this clone")
 
 
 def _build(commit: str, folder: Path) -> None:

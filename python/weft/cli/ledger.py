@@ -245,8 +245,8 @@ def choose(branch: str, **place: str | None) -> None:
 def authenticate(*, force: bool, **place: str | None) -> None:
     """Accept the journal as it is, and sign it from now on. Coordinators before version 0.5 cannot read it then.
 
-    Run it once for a NATS or PostgreSQL journal from an earlier version, when all coordinators are upgraded. They may
-    keep running. Other journals are authenticated automatically.
+    Run it once for a journal from an earlier version, when all coordinators are upgraded and you will not downgrade.
+    With SQLite, stop the coordinator first; with NATS or PostgreSQL, they may keep running.
     """
     _run_offline(["--authenticate", "--force"] if force else ["--authenticate"], place)
 

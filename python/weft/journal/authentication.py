@@ -4,9 +4,9 @@ Each batch ends with an HMAC under a key from the cluster's secret. It covers th
 vouches for all batches before it. That is how the unsigned batches of earlier versions are verified, and those under
 secrets that this machine never had. Once a batch is valid under one secret, earlier secrets count no longer.
 
-A log without any valid batch is not authenticated yet. An exclusive journal is then taken as it is, and signed from its
-next batch on. A shared one stays unsigned until an operator says that no older coordinator follows it
-(`weft ledger authenticate`), and is refused if it is signed with another secret.
+A log without any valid batch is not authenticated yet. If it is unsigned, it stays so until an operator says that no
+earlier version will read it again (`weft ledger authenticate`). If it is signed with another secret, a shared journal
+is refused, and an exclusive one is taken as it is and signed from its next batch on.
 
 Nothing here notices a log that was cut short, or replaced as a whole by an unsigned one. `weft.journal.acknowledged`
 and the layers do.
@@ -41,7 +41,7 @@ class AuthenticatedJournal:
         self._journal, self._keyring, self._is_shared = journal, keyring, is_shared
         self._serial: int | None = None
         """The serial number of the newest secret that has signed this log; None if none of this keyring's has."""
-        self._must_sign = not is_shared
+        self._must_sign = False
         self._vouched_from, self._vouched = 0, bytearray()
         """The digests of consecutive batches that a later one vouches for, and the position of the first."""
 
@@ -61,7 +61,7 @@ class AuthenticatedJournal:
         self._vouched_from, self._vouched = state.marks.position, bytearray(state.marks.log_digest)
 
     def begin_signing(self) -> None:
-        """Sign the next batch even in a shared log that is unsigned. Earlier versions cannot read it afterwards."""
+        """Sign the next batch even in a log that is unsigned. Earlier versions cannot read it afterwards."""
         self._must_sign = True
 
     def seal(self, batch: Batch) -> SealedBatch:
@@ -90,6 +90,7 @@ class AuthenticatedJournal:
         run = await self._journal.read(after, count_max)
         count = 0
         for index, sealed in enumerate(run):
+            self._must_sign |= not self._is_shared and sealed.batch.format == AUTHENTICATED_FORMAT
             if self._is_trusted(sealed) or (count == index and self._precedes_authentication(sealed)):
                 count = index + 1
         if count or not run:
@@ -157,12 +158,12 @@ class AuthenticatedJournal:
                 "`weft secret show` prints on one of the cluster's coordinators",
                 variable="WEFT_SECRET",
             )
-        discard = "restore the journal from a backup"
+        other = "with an unused schema or stream in WEFT_JOURNAL, or restore the journal from a backup"
         if not self._is_shared:
-            discard = "discard the rest of the log with `weft ledger rebuild --from journal --force`"
+            other = "or discard the rest of the log with `weft ledger rebuild --from journal --force`"
         return JournalDamaged(
             f"the batch at position {batch.position} was not written with this cluster's secret. If the journal was "
-            f"tampered with, run `weft ledger rebuild --from layers`, or {discard}. If you have changed the secret "
+            f"tampered with, run `weft ledger rebuild --from layers` {other}. If you have changed the secret "
             "yourself, accept the log with `weft ledger authenticate --force`",
             position=batch.position,
         )

@@ -1,14 +1,17 @@
-"""A shared journal of an earlier version is authenticated while its coordinators run, and then has one secret."""
+"""A journal of an earlier version is authenticated on request. A shared one then has one secret."""
 
 import asyncio
+from collections.abc import Sequence
 
 import pytest
 
 from harness.core import append_all, core_with_nodes
 from harness.waiting import wait_until
+from tests.process.access.conftest import Site
 from tests.process.access.test_log_across_rotation import add, names
 from tests.process.conftest import DEADLINE_S
-from weft.journal import open_shared_journal
+from weft.journal import SqliteJournal, open_shared_journal
+from weft.model.batch import SealedBatch
 from weft.model.errors import WeftError
 from weft.model.ids import Position
 from weft.runtime.closing import closing
@@ -46,3 +49,26 @@ def test_released_postgres_journal_is_authenticated_on_request(site, postgres_se
     site.coordinate("cyd")
     wait_until(lambda: writes("last"))
     assert names(site, site.old) == ["1", "before", "last", "later"]
+
+
+def test_released_sqlite_journal_is_authenticated_on_request(site: Site) -> None:
+    async def formats(released: Sequence[SealedBatch] = ()) -> list[int]:
+        async with closing(SqliteJournal(site.directory("ada"))) as journal:
+            await append_all(journal, released)
+            return [sealed.batch.format for sealed in await journal.read(Position(0), 100)]
+
+    asyncio.run(formats(core_with_nodes("1").log))
+    (site.directory("ada") / "postgres-weft.tail").touch()
+    site.coordinate()
+    for warning in ("the journal is not authenticated", "last ran on PostgreSQL or NATS"):
+        assert any(warning in line for line in site.coordinator.lines)
+    add(site, site.old, "before")
+    site.weft("ada", "ledger authenticate", status=2)
+    site.coordinator.kill()
+    assert set(unsigned := asyncio.run(formats())) == {1}
+    site.weft("ada", "ledger authenticate")
+    site.coordinate()
+    add(site, site.old, "later")
+    assert names(site, site.old) == ["1", "before", "later"]
+    site.coordinator.kill()
+    assert set(asyncio.run(formats())[len(unsigned) :]) == {2}
