@@ -50,6 +50,9 @@ async def assert_stopped(client: ApiClient) -> None:
     assert (await client("GET", "/ready")).status_code == 503
     assert (await client.ok("GET", "/health"))["status"] == "unavailable"
     assert not (await client.ok("GET", "/fallback/consistency"))["is_consistent"]
+    shown = (await client.ok("GET", "/overview"))["cluster"]
+    assert not shown["is_writable"]
+    assert shown["troubles"][0].startswith("writes fail because another coordinator has continued this log")
 
 
 async def test_later_term_loses_to_an_earlier_batch(stage: CelestiaStage, tmp_path: Path) -> None:
@@ -85,6 +88,19 @@ async def test_replaced_coordinator_stops(
                 assert await first.coordinator.availability.state.until(lambda now: bool(now.fork), 60)
             await assert_stopped(first)
             await second.ok("POST", "/nodes", node_body(2))
+
+
+async def test_replaced_coordinator_looks_at_the_chain_for_its_status(
+    stage: CelestiaStage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weft.availability.fork_guard.IDLE_CHECK_MS", 3_600_000)
+    monkeypatch.setattr("weft.coordinator.handlers.ledger._HEALTH_WAIT_S", 60)
+    async with coordinator_on(stage, tmp_path / "first") as first:
+        await first.ok("POST", "/cluster", {"name": "c"})
+        async with coordinator_on(stage, copy_journal(tmp_path / "first", tmp_path / "second")) as second:
+            await second.ok("POST", "/nodes", node_body(1))
+            assert "another coordinator has continued this log" in (await first.ok("GET", "/health"))["trouble"]
+            assert "trouble" not in await second.ok("GET", "/health")
 
 
 async def test_chosen_branch_continues_although_it_came_late(

@@ -16,7 +16,8 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     """The totals. Rates cover what nodes and programs last reported. `name` is None before the cluster is founded.
 
     `troubles` are short phrases for what is wrong now, the causes first, such as `machine b is offline`.
-    `is_writable` is false while the first of them says why writes fail.
+    `is_writable` is false while the first of them says why writes fail. While `is_probing` is true, the journal has
+    not answered a test write yet, and a request within a few seconds has the result.
     """
 
     name: str | None
@@ -35,6 +36,7 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     bytes_per_s: float
     troubles: list[str] = []
     is_writable: bool = True
+    is_probing: bool = False
 
 
 class CoordinatorOverview(msgspec.Struct, frozen=True, kw_only=True):

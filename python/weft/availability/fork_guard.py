@@ -86,14 +86,18 @@ class ForkGuard:
         """Read new blocks while nothing is written, until cancelled."""
         while True:
             await asyncio.sleep(IDLE_CHECK_MS / 1_000)
-            async with self._reading:
-                now, last = self._state.now, self._last
-                if self._catalogue is None or last is None or now.fork or last.batch.position != now.committed:
-                    continue
-                with suppress(LayerFailed, JournalFailed):
-                    await self._read(self._catalogue, position := Position(last.batch.position + 1))
-                    if last.batch.format == AUTHENTICATED_FORMAT and await self._journal.tail() < position:
-                        await self._refuse_rivals(self._children.get(last.digest, []), position)
+            await self.look()
+
+    async def look(self) -> None:
+        """Read the blocks since the last check, for a batch that continues the log without this coordinator."""
+        async with self._reading:
+            now, last = self._state.now, self._last
+            if self._catalogue is None or last is None or now.fork or last.batch.position != now.committed:
+                return
+            with suppress(LayerFailed, JournalFailed):
+                await self._read(self._catalogue, position := Position(last.batch.position + 1))
+                if last.batch.format == AUTHENTICATED_FORMAT and await self._journal.tail() < position:
+                    await self._refuse_rivals(self._children.get(last.digest, []), position)
 
     async def _catalogue_for(self, first: SealedBatch) -> Catalogue:
         """The reader of the last check if this batch is the next; otherwise a new one, which begins at its parent."""

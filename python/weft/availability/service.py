@@ -282,6 +282,11 @@ class LogAvailability:
             for kind in ("post", "get", "error", "health_check", "retry")
         }
 
+    @property
+    def guard(self) -> ForkGuard | None:
+        """What watches the primary for rival coordinators, if that layer has one order for all publishers."""
+        return self._guard
+
     async def _run(self) -> None:
         works: dict[str, Work] = {f"follower {role.value}": follower.run for role, follower in self.followers.items()}
         works |= {f"monitor {role.value}": partial(self.monitor.watch, role) for role in self.layers}

@@ -4,10 +4,12 @@ from contextlib import suppress
 
 from weft import config
 from weft.api.cluster import HealthBody
-from weft.client import Client, Cluster
+from weft.client import Client, Cluster, OverviewPart
 from weft.model.errors import WeftError
 
 _PATIENCE_S = 1.0
+_OVERVIEWS_MAX = 8
+"""The writer delays each response while it probes its journal, and this many outlast the probe."""
 
 
 def writer_url(cluster: Cluster, health: HealthBody) -> str:
@@ -26,6 +28,15 @@ def role_at(url: str) -> str | None:
     with suppress(WeftError), Client(url, timeout=_PATIENCE_S) as client:
         return client.show_health().role
     return None
+
+
+def probed_overview(cluster: Cluster) -> OverviewPart:
+    """The overview, once the writer knows whether its journal accepts writes."""
+    for _ in range(_OVERVIEWS_MAX):
+        overview = cluster.ask(cluster.coordinator.overview())
+        if overview.cluster is None or not overview.cluster.is_probing:
+            break
+    return overview
 
 
 def write_trouble(health: HealthBody) -> str | None:

@@ -12,7 +12,7 @@ from rich.table import Table
 from weft.api.overview import CoordinatorOverview
 from weft.cli.cache import cache_table
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
-from weft.cli.coordinators import write_trouble
+from weft.cli.coordinators import probed_overview, write_trouble
 from weft.cli.output import console, format_age, format_count, new_table, print_json
 from weft.cli.protection import describe_protection
 from weft.cli.state_words import (
@@ -86,7 +86,7 @@ def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview
         with suppress(NotFound):
             caches = cluster.caches()
         with suppress(NotFound):
-            overview = cluster.ask(cluster.coordinator.overview())
+            overview = probed_overview(cluster)
     except Failed as error:
         # Followers still describe the nodes and regions.
         if isinstance(error, Unavailable) or len(cluster.urls) > 1:

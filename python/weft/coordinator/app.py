@@ -182,7 +182,7 @@ class Coordinator:
         self._observations.on_pools(lambda node_id, _: self._admission.offer(node_id))
 
     def _write_log(self, acknowledged: AcknowledgedTail | None, machine_key: str | None) -> None:
-        self._watched = WatchedJournal(self._journal, self._clock)
+        self._watched = WatchedJournal(self._journal, self._clock, self._log)
         self.writer = Writer(
             cast("Journal", self._watched),
             self._clock,
@@ -457,6 +457,7 @@ class Coordinator:
         """Answer the commands that wait for the writer, then close the journal."""
         self.drain()
         self.writer.close()
+        self._watched.end_checks()
         if self._tasks:
             _, *others = self._tasks
             # These only submit commands to the writer, or wait. Shipping itself goes on: it still has to ship what the
@@ -501,8 +502,7 @@ class Coordinator:
         return self._election.sees_writer
 
     def _find_write_trouble(self) -> str | None:
-        check_layers = None if self.availability is None else self.availability.shipping.check
-        return write_trouble(self.writer, self._watched, check_layers)
+        return write_trouble(self.writer, self._watched, self.availability)
 
     def _on_begun(self) -> None:
         """This coordinator is the writer from now on. It has received no heartbeat yet, so it restarts all timeouts."""
@@ -580,6 +580,7 @@ class Coordinator:
             self._sees_writer,
             receipts.certify,
             self._find_write_trouble,
+            partial(self._watched.refresh, writer, self.availability),
         )
         caches = CacheHandlers(writer, beats, self.metrics)
         engines = self._dispatching.engines

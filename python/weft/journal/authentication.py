@@ -21,7 +21,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from weft.core.state import State
-from weft.journal.interface import Journal
+from weft.journal.interface import Journal, ProbedJournal
 from weft.model.batch import AUTHENTICATED_FORMAT, Batch, SealedBatch, seal
 from weft.model.digest_encoding import DIGEST_BYTES, Digest, canonical_bytes, log_digest
 from weft.model.errors import JournalDamaged, Misconfigured, WeftError
@@ -98,6 +98,10 @@ class AuthenticatedJournal:
         if not await self._find_voucher(run):
             raise self._refusal(run[0].batch)
         return run
+
+    async def probe(self) -> None:
+        if isinstance(self._journal, ProbedJournal):
+            await self._journal.probe()
 
     async def oldest(self) -> Position:
         return await self._journal.oldest()

@@ -17,7 +17,7 @@ A new kind of journal also needs an entry in `JournalKind` and `parse_journal` (
 """
 
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 from weft.model.batch import SealedBatch
 from weft.model.constants import MIB, REQUEST_MS_MAX
@@ -73,6 +73,14 @@ class Journal(Protocol):
 
     async def close(self) -> None:
         """Close files and connections."""
+
+
+@runtime_checkable
+class ProbedJournal(Protocol):
+    """A journal whose storage can refuse appends while it still answers reads."""
+
+    async def probe(self) -> None:
+        """Raise `JournalFailed` if a small append would fail now. The log stays as it is."""
 
 
 class SharedJournal(Journal, Protocol):

@@ -50,7 +50,15 @@ from weft.journal.nats_client import (
     close_in_background,
     connect,
 )
-from weft.journal.nats_streams import StreamNames, bounded, largest_first, needs_bound, wanted_streams, why_unfit
+from weft.journal.nats_streams import (
+    StreamNames,
+    bounded,
+    largest_first,
+    needs_bound,
+    wanted_streams,
+    why_full,
+    why_unfit,
+)
 from weft.model.batch import SealedBatch, unseal
 from weft.model.constants import CONNECT_MS_MAX, KIB, REQUEST_MS_MAX
 from weft.model.digest_encoding import NO_DIGEST, Digest
@@ -183,6 +191,14 @@ class NatsJournal:
             raise damaged(self.path, after + len(run) + 1, "is missing")
         self._known = (run[-1].batch.position, run[-1].digest)
         return run
+
+    async def probe(self) -> None:
+        """Check the limits of the stream and its account. A message cannot be tried without taking a position."""
+        with self._failing("write to"):
+            jetstream = await self._context()
+            stream, account = await jetstream.stream_info(self._stream), await jetstream.account_info()
+        if (reason := why_full(stream, account)) is not None:
+            raise JournalFailed(f"cannot write to {self.path}: {reason}", path=self.path)
 
     async def oldest(self) -> Position:
         oldest, tail = await self._bounds()

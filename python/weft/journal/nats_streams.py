@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from nats.js.api import (
+    AccountInfo,
     AccountLimits,
     DiscardPolicy,
     PersistMode,
@@ -17,6 +18,7 @@ from nats.js.api import (
     RetentionPolicy,
     StorageType,
     StreamConfig,
+    StreamInfo,
 )
 from nats.js.errors import APIError
 
@@ -29,6 +31,7 @@ _BOUND_REQUIRED: Final = 10113
 """The server's code for an account in which every stream must have `max_bytes`."""
 _LAST_ONLY_BYTES: Final = 1 << 20
 """Size for many notes or pulses in a stream that keeps one."""
+_SMALL_BATCH_BYTES: Final = 1 << 10
 _LOG_BYTES_MAX, _LOG_BYTES_MIN = 1 << 40, 1 << 24
 """Sizes to try for a log if the account has no limit; halving finds what the server's disk allows."""
 
@@ -104,6 +107,22 @@ def largest_first(wanted: StreamConfig, limits: AccountLimits) -> Iterator[int]:
     yield size_bytes
     while (size_bytes := size_bytes // 2) >= _LOG_BYTES_MIN:
         yield size_bytes
+
+
+def why_full(stream: StreamInfo, account: AccountInfo) -> str | None:
+    """Why the log's stream would refuse a small batch; None if it would take it."""
+    config, state = stream.config, stream.state
+    if config.sealed:
+        return f"the stream {config.name} is sealed; run weft ledger rebuild into another one"
+    if stream.cluster is not None and not stream.cluster.leader:
+        return f"the stream {config.name} has no leader; start a majority of its servers"
+    if 0 < (config.max_msgs or 0) <= state.messages:
+        return f"the stream is full; raise its limit with: nats stream edit {config.name} --max-msgs"
+    if 0 < (config.max_bytes or 0) < state.bytes + _SMALL_BATCH_BYTES:
+        return f"the stream is full; raise its limit with: nats stream edit {config.name} --max-bytes"
+    if 0 < account.limits.max_storage < account.storage + _SMALL_BATCH_BYTES:
+        return "the account's storage is full; raise its max_file limit"
+    return None
 
 
 def why_unfit(found: StreamConfig, wanted: StreamConfig) -> str | None:

@@ -69,6 +69,12 @@ RETURNING pg_notify('{name}_journal', position::text)
 """Returns no row if the tail is elsewhere. A second writer waits for the lock and then finds that the tail has
 moved.
 """
+_PROBE: Final = """
+UPDATE "{name}".tail SET position = position;
+INSERT INTO "{name}".batches VALUES (0, '', '', '');
+DELETE FROM "{name}".batches WHERE position = 0
+"""
+"""One transaction that needs what an append needs: its privileges, its locks, and the synchronous standbys."""
 _READ: Final = """
 SELECT tail.first, tail.position, tail.digest, (SELECT digest FROM "{name}".batches WHERE position = $1),
     found.position, found.parent, found.digest, found.body
@@ -235,6 +241,10 @@ class PostgresJournal:
         if run and reached == tail and run[-1].digest != tail_digest:
             raise damaged(self.path, reached, "is not the last one that the journal recorded")
         return run
+
+    async def probe(self) -> None:
+        """Commit a transaction that changes nothing."""
+        await self._ask("write to", lambda server: server.execute(_PROBE.format(name=self._name)))
 
     async def oldest(self) -> Position:
         """The position of the oldest batch."""

@@ -136,6 +136,10 @@ class SqliteJournal:
         """Make an empty journal start after a position."""
         await self._run(lambda: self._begin(after, digest))
 
+    async def probe(self) -> None:
+        """Commit a transaction that writes as many pages as a small append, and leaves no row."""
+        await self._run(self._probe)
+
     async def checkpoint(self) -> None:
         """Move the write-ahead log into the database, which then is complete without it. Raises `JournalFailed`.
 
@@ -265,6 +269,14 @@ class SqliteJournal:
             connection.execute("BEGIN IMMEDIATE")
             connection.execute("UPDATE tail SET first = max(first, min(?, position))", (before,))
             connection.execute("DELETE FROM batches WHERE position < (SELECT first FROM tail)")
+
+    def _probe(self) -> None:
+        with self._failing("write to"), self._connection as connection:
+            connection.execute("BEGIN IMMEDIATE")
+            tail = self._tail()
+            connection.execute("INSERT INTO batches VALUES (0, x'', x'', zeroblob(4096))")
+            connection.execute("DELETE FROM batches WHERE position = 0")
+            connection.execute("UPDATE tail SET position = ?, digest = ?", (tail.position, tail.digest))
 
     def _checkpoint(self) -> None:
         with self._failing("complete"):

@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 from harness.servers import Coordinator, attempt
+from harness.waiting import wait_until
 from tests.api_client import node_body
 from tests.process.disks import MIB, break_off, breaking_disk, fill, mount, small_disk
 
@@ -65,6 +66,23 @@ def test_full_disk_rejects_writes_until_space_is_free(tmp_path: Path) -> None:
             again = Coordinator(disk)
             assert members(again) == {*acknowledged, refused}
             again.kill()
+        finally:
+            process.kill()
+
+
+def test_idle_coordinator_reports_a_full_disk(tmp_path: Path) -> None:
+    with small_disk(tmp_path / "disk", 4 * MIB) as disk:
+        process = Coordinator(disk)
+        try:
+            assert process.post("/cluster", {"name": "c"}).status_code == 201
+            fill(disk / "other")
+            wait_until(lambda: process.client.get("/health").json()["status"] == "unavailable")
+            (disk / "other").unlink()
+            wait_until(lambda: process.client.get("/health").json()["status"] == "healthy")
+            assert process.post("/nodes", node_body(1)).status_code == 200
+            process.kill()
+            process = Coordinator(disk)
+            assert members(process) == {1}
         finally:
             process.kill()
 

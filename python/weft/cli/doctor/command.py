@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.markup import escape
 
 from weft.cli.connection import PATIENCE_S, coordinator_option, json_option, patience_for
-from weft.cli.coordinators import write_trouble, writer_url
+from weft.cli.coordinators import probed_overview, write_trouble, writer_url
 from weft.cli.doctor.devices import check_gpu, check_kvm, check_rdma
 from weft.cli.doctor.finding import Finding, limited, missing, ok
 from weft.cli.doctor.machine import (
@@ -111,6 +111,10 @@ def check_coordinator(coordinator: str | None) -> Finding:
             # The health needs no token, and everything else does.
             with suppress(ClusterNotFound):
                 cluster.capacity()
+            if health.role == "writer" and not health.trouble:
+                with suppress(WeftError):
+                    probed_overview(cluster)
+                    health = cluster.health()
             url = redact(writer_url(cluster, health))
     except WeftError as error:
         return missing(

@@ -59,6 +59,8 @@ _STATUS: Final[dict[LayerStanding, StatusName]] = {
     LayerStanding.UNAVAILABLE: "unavailable",
 }
 _FOLLOWING: Final = {True: "healthy (following)", False: "degraded (following)"}
+_HEALTH_WAIT_S: Final = 0.25
+"""For a probe of the journal. Supervisors give a health check a second."""
 _UNCONFIGURED: Final = "no data availability layer is configured; set USE_MOCK_DA=true, or DA_RPC_URL and DA_NAMESPACE"
 
 Certify = Callable[[bytes, bytes, tuple[str, ...], Cause], Awaitable[int]]
@@ -77,6 +79,7 @@ class AvailabilityHandlers:
     _sees_writer: Callable[[], bool | None]
     _certify: Certify
     find_trouble: Callable[[], str | None]
+    refresh_trouble: Callable[[float], Awaitable[bool]]
     """`_sees_writer` says whether a follower sees signs of a living writer; None if this one does not follow."""
 
     def __post_init__(self) -> None:
@@ -199,6 +202,7 @@ class AvailabilityHandlers:
 
     async def show_health(self, _: Call) -> HealthBody:
         """GET /health."""
+        await self.refresh_trouble(_HEALTH_WAIT_S)
         sees_writer, state = self._sees_writer(), self._writer.state
         role: RoleInCluster = "writer" if self._writer.is_writing else "stopping" if sees_writer is None else "follower"
         # A follower does not check the layers. Its state of them may be left over from a time when it was the writer.

@@ -57,6 +57,8 @@ OVERVIEW_MS: Final = 1_000
 """How often the overview is made, once for all who watch it. People do not read faster."""
 OVERVIEW_LOADS_MS: Final = 5_000
 """How often it shows the machines' load, which changes all the time."""
+_PROBE_WAIT_S: Final = 0.6
+"""For a probe of the journal. Commands wait two seconds for the overview."""
 _OBJECTS_LOOKED_AT_MAX: Final = 10_000
 """Bounds the time to count unavailable objects to a few milliseconds."""
 
@@ -109,6 +111,7 @@ class OverviewHandlers:
         self._machines = machines
         self.history = Recorder(self._read_rates)
         self._draining = False
+        self._is_probing = False
         self._regions = RegionRows(faults)
         self._users = UserRows()
         self._newest: NewestEvents | None = None
@@ -136,6 +139,10 @@ class OverviewHandlers:
             raise Unavailable(f"{self._viewers} streams of the overview are open already", reason="watchers")
         if self._newest is None:
             await self._begin_log()
+        is_probing = not await self._layers.refresh_trouble(_PROBE_WAIT_S)
+        if is_probing != self._is_probing:
+            self._is_probing = is_probing
+            self._make()
         # A program that asks again and again gets the same summary for a second, like all who follow.
         if self._ticking is None and self._clock.monotonic_ms() - self._made_at_ms >= OVERVIEW_MS:
             self._make()
@@ -192,6 +199,7 @@ class OverviewHandlers:
 
     async def _tick(self) -> None:
         while True:
+            self._is_probing &= not await self._layers.refresh_trouble(0)
             await asyncio.sleep(OVERVIEW_MS / 1_000)
             self._make()
             self._release()
@@ -300,6 +308,7 @@ class OverviewHandlers:
             bytes_per_s=round(bytes_per_s),
             troubles=[write_trouble, *troubles] if write_trouble else troubles,
             is_writable=write_trouble is None,
+            is_probing=self._is_probing and write_trouble is None,
         )
 
 
