@@ -8,7 +8,8 @@ skip a row that is not visible yet.
 If the answer is lost, the statement took effect completely or not at all. The append is repeated within its deadline,
 so that a restarting server causes a delay instead of a failure. Either it succeeds, or the digest at that position
 shows whether the first attempt did. After the deadline, reading the tail shows it. If the first attempt commits even
-later, it takes the position that the next append expects, and that append is refused.
+later, it takes the position that the next append expects, and that append is refused. Such a batch is returned only
+when the synchronous standbys have it (`weft.journal.postgres_standbys`).
 
 `synchronous_commit` is turned on for the session, whatever the server's default is, and a server with `fsync` off is
 refused. Followers are woken by a notification that is sent with the commit. The pulse is a row in an unlogged table. A
@@ -36,6 +37,7 @@ from weft.journal.interface import (
     JOURNAL_READ_BYTES_MAX,
 )
 from weft.journal.postgres_hosts import PostgresHosts
+from weft.journal.postgres_standbys import CancelledWaits, Unconfirmed
 from weft.model.batch import SealedBatch
 from weft.model.constants import CONNECT_MS_MAX, REQUEST_MS_MAX
 from weft.model.digest_encoding import NO_DIGEST, Digest
@@ -112,6 +114,8 @@ _SESSION: Final = {
     # A server does not notice that a client has given up waiting for a lock, so abandoned sessions would pile up.
     "lock_timeout": "3s",
     "synchronous_commit": "on",
+    # The only sign of a cancelled wait for the standbys is a warning.
+    "client_min_messages": "warning",
     # With stricter isolation the second of two appends would fail with an error instead of finding the position taken.
     "default_transaction_isolation": "read committed",
 }
@@ -148,6 +152,7 @@ class PostgresJournal:
         self._writer: Any = None
         self._append: Any = None
         self._appending = asyncio.Lock()
+        self._cancelled, self._unconfirmed = CancelledWaits(), Unconfirmed()
         self._notified = asyncio.Event()
         self._notified_position = 0
         self._closed = False
@@ -187,6 +192,7 @@ class PostgresJournal:
         batch = sealed.batch
         row = (expected_position, batch.position, batch.parent, sealed.digest, sealed.body)
         gone: Exception | None = None
+        cancelled_before = self._cancelled.count
         # Not through `_ask`, which would make an append five percent slower.
         try:
             async with asyncio.timeout(JOURNAL_APPEND_MS_MAX / 1_000), self._appending:
@@ -201,10 +207,12 @@ class PostgresJournal:
                     except _GONE as error:
                         # With the same expected position it takes effect only once, however often it is sent.
                         gone = error
+                        self._unconfirmed.add(batch.position)
                         self._close_writer()
                         await asyncio.sleep(_PAUSE_S)
         except _ENGINE_ERRORS as error:
             # The server may still carry out the request, and this connection cannot show whether it does.
+            self._unconfirmed.add(batch.position)
             self._close_writer()
             cause = gone if gone is not None and isinstance(error, TimeoutError) else error
             raise JournalFailed(f"cannot append to {self.path}: {_reason(cause)}", path=self.path) from cause
@@ -213,6 +221,11 @@ class PostgresJournal:
             raise PositionTaken(
                 f"the tail of {self.path} is at {tail}, not at {expected_position}", path=self.path, position=tail
             )
+        if kept is not None and self._cancelled.count == cancelled_before:
+            self._unconfirmed.confirm(batch.position)
+        else:
+            self._unconfirmed.add(batch.position)
+            await self._await_standbys(batch.position)
 
     async def read(self, after: Position, count_max: int) -> Sequence[SealedBatch]:
         question = _READ.format(name=self._name)
@@ -240,11 +253,13 @@ class PostgresJournal:
             raise damaged(self.path, reached + 1, "is missing")
         if run and reached == tail and run[-1].digest != tail_digest:
             raise damaged(self.path, reached, "is not the last one that the journal recorded")
+        if run and self._unconfirmed.includes_any_until(Position(reached)):
+            await self._await_standbys(Position(reached))
         return run
 
     async def probe(self) -> None:
         """Commit a transaction that changes nothing."""
-        await self._ask("write to", lambda server: server.execute(_PROBE.format(name=self._name)))
+        await self._commit_nothing("write to")
 
     async def oldest(self) -> Position:
         """The position of the oldest batch."""
@@ -310,6 +325,29 @@ class PostgresJournal:
             if own is not None:
                 own.terminate()
         self._pool.terminate()
+
+    async def _await_standbys(self, position: Position) -> None:
+        """Return when the synchronous standbys have the batches up to a position that was seen in the log."""
+        await self._commit_nothing("confirm the last batch with the synchronous standbys of")
+        self._unconfirmed.confirm(position)
+
+    async def _commit_nothing(self, what: str) -> None:
+        cancelled = CancelledWaits()
+
+        async def commit(server: Any) -> None:
+            server.add_log_listener(cancelled)
+            try:
+                await server.execute(_PROBE.format(name=self._name))
+            finally:
+                with contextlib.suppress(asyncpg.InterfaceError):
+                    server.remove_log_listener(cancelled)
+
+        await self._ask(what, commit)
+        if cancelled.count:
+            raise JournalFailed(
+                f"cannot {what} {self.path}: the wait for a standby was cancelled; check synchronous_standby_names",
+                path=self.path,
+            )
 
     async def _put_row(self, table: str, column: str, content: bytes) -> None:
         """Replace the only row of a table."""
@@ -422,6 +460,7 @@ class PostgresJournal:
     async def _open_writer(self) -> None:
         """Open the connection for appends and prepare the statement on it."""
         self._writer = await self._hosts.connect(session=_SESSION)
+        self._writer.add_log_listener(self._cancelled)
         self._append = await self._writer.prepare(_APPEND.format(name=self._name))
         # Preparing ends without a Sync message, so its transaction and its table locks last until the next request.
         await self._writer.execute("SELECT")
