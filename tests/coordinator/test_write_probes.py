@@ -1,5 +1,6 @@
 """An idle writer is healthy only if its journal would accept a write."""
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -9,7 +10,7 @@ from typing import Any
 import nats
 import pytest
 
-from harness.journal_servers import NatsServer, PostgresServer
+from harness.journal_servers import NatsCluster, NatsServer, PostgresServer
 from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.journal.test_authentication import next_batch
 from tests.journal.test_postgres import execute
@@ -76,6 +77,17 @@ async def test_full_nats_stream(nats_server: NatsServer, limit: str, used: str) 
             await administrator.jetstream().update_stream(replace(stream.config, **{limit: value}))
 
         await check_outage(nats_server.place(used), lambda: set_limit(is_full=True), lambda: set_limit(is_full=False))
+
+
+async def test_nats_cluster_without_a_majority(tmp_path: Path) -> None:
+    with NatsCluster(tmp_path) as cluster:
+        journal = await open_shared_journal(cluster.place("majority"))
+        async with idle_writer(journal, shared=journal) as client, asyncio.timeout(60):
+            for server in cluster.servers[1:]:
+                server.kill()
+            # A stream's leader takes some seconds to step down.
+            while await trouble_of(client) != REFUSED:  # noqa: ASYNC110 — the server has no event for it.
+                await asyncio.sleep(0.1)
 
 
 async def test_log_that_was_rolled_back_under_its_writer(postgres_server: PostgresServer) -> None:
