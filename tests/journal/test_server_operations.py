@@ -6,6 +6,8 @@ from pathlib import Path
 
 import asyncpg
 import pytest
+from nats.js import JetStreamContext
+from nats.js.errors import BadRequestError
 
 from harness.journal_servers import NatsServer, PostgresServer, find_postgres
 from tests.journal.test_postgres import LOG, append_all, execute
@@ -105,3 +107,18 @@ async def test_nats_verifies_the_certificate(tmp_path: Path, monkeypatch: pytest
 async def test_nats_without_tls_is_refused_if_the_url_asks_for_it(nats_server: NatsServer) -> None:
     with pytest.raises(Misconfigured, match="does not require TLS"):
         await open_shared_journal(parse_journal(f"tls://127.0.0.1:{nats_server.port}/secure", "WEFT_JOURNAL"))
+
+
+async def test_nats_stream_is_created_once_the_cluster_has_formed(
+    nats_server: NatsServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Version 2.12 answers like this while its three servers are starting."""
+    add_stream = JetStreamContext.add_stream
+
+    async def refuse_once(*_: object) -> None:
+        monkeypatch.setattr(JetStreamContext, "add_stream", add_stream)
+        raise BadRequestError(code=400, err_code=10005, description="no suitable peers for placement")
+
+    monkeypatch.setattr(JetStreamContext, "add_stream", refuse_once)
+    async with closing(await open_shared_journal(nats_server.place("forming"))) as journal:
+        await journal.append(LOG[0], Position(0))

@@ -54,6 +54,7 @@ from weft.journal.nats_streams import (
     StreamNames,
     bounded,
     largest_first,
+    may_pass,
     needs_bound,
     wanted_streams,
     why_full,
@@ -302,7 +303,7 @@ class NatsJournal:
                 last = error
             # A refusal is final. Errors of servers that still connect to each other, or create the stream right now,
             # are no refusals.
-            refused = isinstance(last, APIError) and last.code == 400 and "in use" not in (last.description or "")
+            refused = isinstance(last, APIError) and last.code == 400 and not may_pass(last)
             refused = refused or bool(self._connection.refusal)
             if refused or loop.time() >= deadline_s:
                 raise self._failed(f"create the stream {wanted.name} in", last) from last

@@ -29,6 +29,8 @@ _PULSES: Final = "Weft's writer lives"
 """The description of the one stream whose content may be lost. Earlier versions always kept it in memory."""
 _BOUND_REQUIRED: Final = 10113
 """The server's code for an account in which every stream must have `max_bytes`."""
+_NO_PEERS: Final = 10005
+"""The server's code for a cluster with too few servers for the replicas, as while they start."""
 _LAST_ONLY_BYTES: Final = 1 << 20
 """Size for many notes or pulses in a stream that keeps one."""
 _SMALL_BATCH_BYTES: Final = 1 << 10
@@ -90,6 +92,11 @@ def wanted_streams(names: StreamNames, replicas: int) -> tuple[StreamConfig, Str
 def needs_bound(error: APIError) -> bool:
     """Whether a server refused a stream only because it had no `max_bytes`."""
     return error.err_code == _BOUND_REQUIRED
+
+
+def may_pass(error: APIError) -> bool:
+    """Whether a stream was refused because the cluster is still forming, or another coordinator is creating it."""
+    return error.err_code == _NO_PEERS or "in use" in (error.description or "")
 
 
 def bounded(wanted: StreamConfig, size_bytes: int) -> StreamConfig:
