@@ -7,6 +7,7 @@ This side compresses whatever the link, so that a peer that cannot read it would
 import re
 import secrets
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -17,6 +18,7 @@ import weft
 from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS
+from tests.process.large_cluster import enlarge
 from tests.process.releases import python_of
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
@@ -119,6 +121,40 @@ def test_arrays_work_throughout_a_rolling_upgrade(last_release: Path) -> None:
 def is_replicated_without(region: weft.Region, lender: str) -> bool:
     extents = [extent for band in region.layout.bands for extent in band.extents]
     return lender not in lenders_of(region.layout) and all(len(extent.replicas) == 2 for extent in extents)
+
+
+@pytest.fixture
+def release_0_4() -> Path:
+    return python_of("9bf4d955")
+
+
+@pytest.mark.timeout(300, func_only=True)
+def test_nodes_of_0_4_work_in_a_large_cluster(release_0_4: Path) -> None:
+    """They follow all endpoints, and newer nodes only a few. Regions and objects migrate in both directions."""
+    settings = {"WEFT_SECRET": secrets.token_hex(32), "WEFT_TRANSPORT": "tcp"}
+    content = secrets.token_bytes(4 << 20)
+    with Crew(settings, without=OWN_SETTINGS) as crew, ExitStack() as stack:
+        mixed = Mixed(crew, start_coordinator(crew), release_0_4, settings["WEFT_SECRET"])
+        mixed.lend("old", earlier=True)
+        cluster = stack.enter_context(weft.connect(mixed.url, secret=mixed.secret))
+        stored = cluster.put(content, replicas=1)
+        array = cluster.array("x", data=list(range(100_000)))
+        enlarge(cluster, stack.enter_context(cluster.join("member")).endpoint.address[1])
+        mixed.lend("new", earlier=False)
+        for earlier in (True, False):
+            program = mixed.start("store", str(PROGRAMS / "store.py"), "24", "8", "2", earlier=earlier)
+            assert (program.wait(2 * DEADLINE_S), program.lines) == (0, ["right"])
+
+        def move(source: str, target: str) -> None:
+            for command in (("drain", source, "--wait"), ("remove", source)):
+                child = mixed.start("weft", "-m", "weft.cli", "node", *command, earlier=False)
+                assert child.wait(3 * DEADLINE_S) == 0, child.lines
+            assert set(lenders_of(cluster.region("x").layout)) == {target}
+            assert (array[:].tolist(), cluster.get(stored)) == (list(range(100_000)), content)
+
+        move("old", "new")
+        mixed.lend("older", earlier=True)
+        move("new", "older")
 
 
 def test_earlier_coordinator_refuses_arrays_clearly(mixed: Mixed) -> None:
