@@ -129,6 +129,33 @@ async def test_removal_spares_the_key_of_another_member_and_of_the_only_coordina
     assert ("spare", OTHER.public.hex()) in {(one["name"], one["key"]) for one in status["holders"]}
 
 
+@pytest.mark.parametrize("has_left", [False, True])
+@pytest.mark.parametrize("first_runs", [False, True])
+@pytest.mark.parametrize(
+    ("host", "is_shared"),
+    [
+        ({}, True),
+        ({"ip_address": "127.0.0.1"}, True),
+        ({"ip_address": "192.168.1.11"}, False),
+        ({"hostname": "b"}, False),
+    ],
+)
+async def test_removal_tells_a_spare_from_a_clone_and_a_rename(
+    client, lender, *, host, is_shared, first_runs, has_left
+):
+    await client.ok("POST", "/nodes", node_body("second", **{"hostname": "nodea", "lend_bytes": 1, **host}))
+    for name in ("a", "second"):
+        await client.ok("POST", "/secret/reports", report(OTHER, name))
+    await client.advance(1)
+    if first_runs:
+        await lender.send_heartbeat()
+    if has_left:
+        await client.ok("DELETE", "/nodes/second")
+    await client.ok("DELETE", "/nodes/second?ban=1")
+    holders = (await client.ok("GET", "/secret"))["holders"]
+    assert [one["shares_host"] for one in holders if one["status"] == "removed"] == [is_shared and first_runs]
+
+
 async def test_first_key_of_a_name_outlasts_impostors_and_the_cluster(client, lender):
     assert (await client("POST", "/secret/reports", report(WRITER, signer=OTHER))).json()["code"] == "bad_signature"
     await client.ok("POST", "/secret/reports", report(OTHER))

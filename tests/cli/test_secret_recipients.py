@@ -1,6 +1,7 @@
 """Who gets a new secret."""
 
 import pytest
+from msgspec.structs import replace
 
 from weft.api.secret import Holder, KeyringReport, SecretStatus
 from weft.cli.failure import CommandFailed
@@ -74,6 +75,30 @@ def test_name_stands_for_all_roles_of_its_machine():
 def test_force_gives_the_key_of_a_removed_node_a_secret_only_if_it_is_listed():
     others = [holder("bob", BOB, status="removed"), holder("cyd", BOB)]
     assert [len(chosen(others, names, force=True)) for names in ([], ["cyd"])] == [1, 2]
+
+
+@pytest.mark.parametrize("force", [False, True])
+@pytest.mark.parametrize("names", [[], ["bob"]])
+def test_removed_spare_node_does_not_affect_its_machine(names, force):
+    spare = replace(holder("spare", BOB, status="removed"), since_ms=2, shares_host=True)
+    others = [replace(holder("bob", BOB), since_ms=1), spare]
+    recipients = chosen(others, names, force=force)
+    assert ([one.node_id for one in recipients], list(warnings(status_of(others), recipients))) == (["ada", "bob"], [])
+
+
+def test_machine_whose_earlier_name_was_removed_must_be_listed():
+    earlier = replace(holder("old", BOB, status="removed"), since_ms=1, shares_host=True)
+    others = [replace(holder("bob", BOB), since_ms=2), earlier]
+    assert [one.node_id for one in chosen(others, ["bob"])] == ["ada", "bob"]
+    with pytest.raises(CommandFailed, match="removed node old has the same key"):
+        chosen(others, [])
+
+
+def test_command_may_run_in_a_container_of_its_own():
+    holders = [coordinator("ada", OWN), holder("ada", OWN), holder("bob", BOB)]
+    assert [one.node_id for one in choose(holders, OWN, "3f9a", ["bob"], force=False)] == [None, "ada", "bob"]
+    with pytest.raises(CommandFailed, match="node cyd has the same key"):
+        choose([*holders, holder("cyd", OWN)], OWN, "3f9a", ["bob"], force=False)
 
 
 def test_force_leaves_out_a_silent_machine_without_choosing_its_clone():

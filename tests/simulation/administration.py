@@ -63,7 +63,7 @@ class _InterruptedError(Exception):
 class _Secret:
     """What the administrator ordered when this secret was made. `listed` is None for `--yes`.
 
-    `forced` are the keys that it listed together with --force, and its own.
+    `forced` are the keys that it listed together with --force, its own, and those listed after a rename.
     """
 
     step: int
@@ -73,8 +73,11 @@ class _Secret:
 
 @dataclass
 class _Removal:
+    """`is_by_other_name` holds while the machine was removed only under names that it no longer had."""
+
     step: int
     machines: set[str] = field(default_factory=set)
+    is_by_other_name: bool = True
 
 
 class _Terminal:
@@ -182,11 +185,15 @@ class Administration:
         is_known = (
             writer and writer.coordinator and machine.key in keys_of(writer.coordinator.writer.state, NodeId(name))
         )
+        # A name that came after the current one is like a spare node: its removal says that the machine stays.
+        is_spare = name != machine.node_name and name in machine.names[machine.names.index(machine.node_name) :]
         self.loop.run_for(_IN_FLIGHT_S)
         self._observe()
-        if is_known:
+        if is_known and not is_spare:
             self.trace.note(f"ADMIN removed {name} of {machine.name}")
-            self._removed.setdefault(machine.key, _Removal(self.step)).machines.add(machine.name)
+            removal = self._removed.setdefault(machine.key, _Removal(self.step))
+            removal.machines.add(machine.name)
+            removal.is_by_other_name &= name != machine.node_name
 
     def readmit(self) -> None:
         """`weft up --join` with the current secret, `weft node resume`, or `weft secret set`."""
@@ -281,6 +288,8 @@ class Administration:
             plan = plan_rotation(status, keyring, console.key, console.name, list(named), random_bytes, force=is_forced)
             listed = {console.name, *(one.name for some in keys.values() for one in some)} if named else None
             forced = {console.key, *(one.key for one in named.values())} if is_forced else set()
+            # A machine that is listed under its new name is wanted, although an earlier name was removed.
+            forced |= {one.key for one in named.values() if self._is_only_renamed(one)}
             self._secrets.setdefault(plan.new, _Secret(self.step, listed, set())).forced |= forced
             if chance.random() < 0.3:
                 self.loop.call_later(chance.uniform(0, 4), chance.choice([self.fault, self.repair]))
@@ -333,6 +342,10 @@ class Administration:
         self._repair_journal()
         for machine in self.machines:
             machine.up()
+
+    def _is_only_renamed(self, machine: AdministeredMachine) -> bool:
+        removal = self._removed.get(machine.key)
+        return removal is not None and removal.is_by_other_name and removal.machines == {machine.name}
 
     def _prepare_rotation(self) -> None:
         """Follow the advice of earlier refusals, so that enough rotations get past them."""

@@ -50,6 +50,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
     """A process that has, or had, the secret. A `program` is a member that is not a `weft node`.
 
     `key` is null if it has presented none, and `since_ms` if the log does not record when it first did.
+    `shares_host` says that a removed node ran on the same host as the members with its key.
     """
 
     kind: Literal["coordinator", "node", "program"]
@@ -60,6 +61,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
     key: KeyText | None = None
     since_ms: int | None = None
     report: KeyringReport | None = None
+    shares_host: bool = False
 
 
 class SecretStatus(msgspec.Struct, frozen=True, kw_only=True):

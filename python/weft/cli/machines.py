@@ -30,6 +30,12 @@ class Machine:
         return [one for one in self.roles if one.status == "removed"]
 
     @property
+    def spares(self) -> list[Holder]:
+        """The removed nodes that were added to the host of an older node that stays. The machine was not meant."""
+        kept_ms = [one.since_ms for one in self.nodes if one.status != "removed" and one.since_ms is not None]
+        return [one for one in self.removed if one.shares_host and any(at <= (one.since_ms or 0) for at in kept_ms)]
+
+    @property
     def is_removed(self) -> bool:
         """Whether the whole machine is removed. Version 0.4 removes only its node."""
         return bool(self.removed) and all(one.status == "removed" for one in self.nodes)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from weft.api.overview import CoordinatorOverview
 from weft.api.secret import Holder, KeyringReport
+from weft.config import is_loopback
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.writer import Writer
@@ -17,7 +18,7 @@ from weft.core.silent_nodes import NODE_SILENT_MS
 from weft.model.access import fingerprint
 from weft.model.constants import COORDINATORS_MAX
 from weft.model.ids import Incarnation, NodeId
-from weft.model.node import Node, NodeStatus
+from weft.model.node import Machine, Node, NodeStatus
 from weft.runtime.interfaces import Clock
 
 _COORDINATOR_SILENT_MS: Final = 5_000
@@ -38,6 +39,8 @@ class Machines:
         self._of_nodes: dict[NodeId, tuple[Incarnation | None, dict[str, KeyringReport]]] = {}
         self._of_coordinators: dict[str, tuple[KeyringReport, int]] = {}
         """By address, because clones share a key."""
+        self._starts: dict[NodeId, tuple[Machine | None, int]] = {}
+        """Where each node last started, and when it first reported then. This stays after it has left."""
 
     def take_report(self, report: KeyringReport) -> None:
         """Keep an authentic report."""
@@ -47,6 +50,8 @@ class Machines:
             if len(self._of_coordinators) > COORDINATORS_MAX:
                 del self._of_coordinators[next(iter(self._of_coordinators))]
         elif (node := self._writer.state.nodes.get(NodeId(report.node_id))) is not None:
+            if not self._reports_of(node):
+                self._starts[node.node_id] = node.machine, self._clock.monotonic_ms()
             reports, keys = self._reports_of(node) | {report.key: report}, keys_of(self._writer.state, node.node_id)
             self._of_nodes[node.node_id] = node.incarnation, {key: reports[key] for key in keys if key in reports}
 
@@ -83,6 +88,24 @@ class Machines:
         """This machine's key, if the cluster has no other coordinator."""
         return self._own_key if len(self._coordinator_holders()) <= 1 else None
 
+    def shares_host(self, node_id: NodeId) -> bool:
+        """Whether other members have a key of this node, and all of them are known to run on its host.
+
+        One must have been heard since this node started. Otherwise they may be earlier names that have not timed out.
+        """
+        state, heard = self._writer.state, self._beats.heard
+        names = {name for some in names_of(state, keys_of(state, node_id)).values() for name in some} - {node_id}
+        others = [node for name in names if (node := state.nodes.get(name)) is not None]
+        listed = state.nodes.get(node_id)
+        own, started_ms = self._starts.get(node_id, (None if listed is None else listed.machine, -1))
+        hosts = [host for host in (own, *(one.machine for one in others)) if host is not None]
+        return (
+            any(one.node_id in heard and heard[one.node_id].at_ms > started_ms for one in others)
+            and len(hosts) == len(others) + 1
+            and len({one.hostname for one in hosts}) == 1
+            and len({one.ip_address for one in hosts if not is_loopback(one.ip_address)}) <= 1
+        )
+
     def coordinator_addresses(self, keys: Collection[str]) -> set[str]:
         """Where the machines with these keys run coordinators."""
         return {report.address for report, _ in self._of_coordinators.values() if report.key in keys}
@@ -92,7 +115,7 @@ class Machines:
         for node_id in list(self._of_nodes):
             self._beats.answer(node_id)
             if not keys_of(self._writer.state, node_id):
-                del self._of_nodes[node_id]
+                del self._of_nodes[node_id], self._starts[node_id]
 
     def _reports_of(self, node: Node) -> dict[str, KeyringReport]:
         """By key. Those from before the node's last start may be of another machine, or of another version."""
@@ -126,6 +149,7 @@ class Machines:
             status="removed" if record.is_banned else "online" if is_online else "offline",
             address=endpoint.tcp.address if endpoint is not None and endpoint.tcp is not None else "",
             held_bytes=0 if node is None else node.reserved_bytes,
+            shares_host=record.shares_host is True,
         )
         for known in record.keys:
             one = replace(holder, key=known.key, since_ms=known.since_ms, report=reports.get(known.key))

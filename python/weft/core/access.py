@@ -117,9 +117,8 @@ def apply_rotation_advanced(draft: Draft, event: RotationAdvanced) -> None:
 
 def apply_machine_banned(draft: Draft, event: MachineBanned) -> None:
     """Keep the machine out. Its keys stay, so that another one under its name is still noticed."""
-    _put_machine(
-        draft, event.node_id, replace(machine_of(draft, event.node_id), is_banned=True, shares_key=event.shares_key)
-    )
+    record = replace(machine_of(draft, event.node_id), shares_key=event.shares_key, shares_host=event.shares_host)
+    _put_machine(draft, event.node_id, replace(record, is_banned=True))
     if event.keys is not UNSET:
         added = (RemovedKey(key=key, node_id=event.node_id) for key in event.keys)
         _put_removed(draft, (*(access_of(draft).removed_keys or ()), *added)[-MACHINES_MAX:])
@@ -127,7 +126,7 @@ def apply_machine_banned(draft: Draft, event: MachineBanned) -> None:
 
 def apply_machine_readmitted(draft: Draft, event: MachineReadmitted) -> None:
     """Let the machine join again."""
-    _put_machine(draft, event.node_id, replace(machine_of(draft, event.node_id), is_banned=False, shares_key=UNSET))
+    _put_machine(draft, event.node_id, MachineRecord(keys=machine_of(draft, event.node_id).keys))
     if event.keys is not UNSET:
         _put_removed(draft, tuple(one for one in access_of(draft).removed_keys or () if one.key not in event.keys))
 

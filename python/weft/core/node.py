@@ -162,7 +162,12 @@ def decide_ban_machine(view: View, command: BanMachine, _: DecisionContext) -> t
         any(key not in removed and key not in keys for key in keys_of(view, node_id)),
     )
     is_new = keys or not record.is_banned or shares_key != bool(record.shares_key)
-    event = MachineBanned(node_id=node_id, keys=keys or msgspec.UNSET, shares_key=shares_key or msgspec.UNSET)
+    event = MachineBanned(
+        node_id=node_id,
+        keys=keys or msgspec.UNSET,
+        shares_key=shares_key or msgspec.UNSET,
+        shares_host=(shares_key and command.shares_host) or msgspec.UNSET,
+    )
     banned = (event,) if is_new else ()
     return (*banned, NodeRemoved(node_id=node_id)) if node_id in view.nodes else banned
 

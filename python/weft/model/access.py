@@ -43,11 +43,13 @@ class MachineRecord(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """What is known of a node's name. It outlives the node, so that no other key can take that name unnoticed.
 
     A removed node that `shares_key` with a member keeps its keys through rotations, since it may hold the new secret.
+    If it `shares_host` with those members, it was no clone.
     """
 
     keys: tuple[KnownKey, ...] = ()
     is_banned: bool = False
     shares_key: bool | msgspec.UnsetType = msgspec.UNSET
+    shares_host: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class RemovedKey(msgspec.Struct, frozen=True, kw_only=True, gc=False):

@@ -383,10 +383,12 @@ class BanMachine(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Remove a node. If it is a `weft node`, keep it out, even if it has left already.
 
     `spared_key` is not removed with it, because the cluster cannot do without that machine.
+    `shares_host` says that the members with its key run on its own host.
     """
 
     node_id: NodeId
     spared_key: str | msgspec.UnsetType = msgspec.UNSET
+    shares_host: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class PresentKey(msgspec.Struct, frozen=True, kw_only=True, tag=True):

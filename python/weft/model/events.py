@@ -361,12 +361,13 @@ class RangeLeft(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 class MachineBanned(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """An operator removed a machine. Its node does not rejoin by itself, and neither do `keys` under another name.
 
-    `shares_key` says that it has a further key, which stays in use.
+    `shares_key` says that it has a further key, which stays in use, and `shares_host` that only its own host uses it.
     """
 
     node_id: NodeId
     keys: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     shares_key: bool | msgspec.UnsetType = msgspec.UNSET
+    shares_host: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class MachineReadmitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):

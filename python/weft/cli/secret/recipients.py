@@ -71,7 +71,7 @@ def choose(
             _refuse_clones(machines[key], names, own_host if key == own_key else None)
     chosen = [one for one in online if one.key in keys]
     for key in sorted(() if force else keys & machines.keys()):
-        _refuse_shared_key(machines[key])
+        _refuse_shared_key(machines[key], names)
     if not force and (others := [title(one) for one in online if one.kind == "coordinator" and one.key not in keys]):
         raise CommandFailed(
             f"{name_some(others)} would be locked out; if you trust it, add its node or its key to --to; otherwise "
@@ -100,7 +100,7 @@ def remaining(
     confirming = {one.key for one in kept if one.node_id is not None and one in online}
     kept = tuple(one for one in kept if one in online or one.node_id is None or one.key not in confirming)
     for key in sorted(() if force else {one.key for one in begun.recipients} & machines.keys()):
-        _refuse_shared_key(machines[key])
+        _refuse_shared_key(machines[key], names)
     included = {name for one in kept for name in (one.node_id, fingerprint(one.key))}
     if not force and (missing := set(names) - included):
         raise CommandFailed(
@@ -112,7 +112,7 @@ def remaining(
 
 def _left_out(machines: Mapping[str, Machine], names: Collection[str], *, force: bool) -> set[str]:
     """The keys of removed machines. With --force, also those that a removed node shares, unless --to is given."""
-    return {key for key, one in machines.items() if one.is_removed or (one.removed and force and not names)}
+    return {key for key, one in machines.items() if one.is_removed or (force and not names and _doubts(one, names))}
 
 
 def _absent(machines: Mapping[str, Machine], names: Collection[str], *, force: bool) -> set[str]:
@@ -144,6 +144,10 @@ def _refuse_clones(machine: Machine, names: Collection[str], own_host: str | Non
     coordinators = [one for one in online if one.kind == "coordinator"]
     listed = [one for one in nodes if one.name in names]
     if own_host is not None:
+        is_whole = len(coordinators) == 1 and all(one.status != "offline" for one in machine.roles)
+        if is_whole and own_host not in map(host_of, online):
+            # The command runs in a container of its own, on this coordinator's data directory.
+            own_host = host_of(coordinators[0])
         listed += [one for one in nodes if host_of(one) == own_host][:1]
         listed += [one for one in coordinators if host_of(one) == own_host][:1]
     if any(fingerprint(one.key or "") in names for one in online):
@@ -163,14 +167,21 @@ def _may_share(one: Holder, listed: Holder) -> bool:
     return listed.kind != "coordinator" or one is listed
 
 
-def _refuse_shared_key(machine: Machine) -> None:
-    """Raise CommandFailed if a removed node has the key of this recipient."""
-    if machine.removed and not machine.is_removed:
+def _doubts(machine: Machine, names: Collection[str]) -> list[Holder]:
+    """The removed roles that may be a clone, or an earlier name of a machine that the operator wants out."""
+    kept = [one for one in machine.nodes if one.status != "removed"]
+    is_listed = any(one.name in names or fingerprint(one.key or "") in names for one in kept)
+    return [one for one in machine.removed if one not in machine.spares and not (one.shares_host and is_listed)]
+
+
+def _refuse_shared_key(machine: Machine, names: Collection[str]) -> None:
+    """Raise CommandFailed if a removed node has the key of this recipient, and may be meant to lose access."""
+    if (doubts := _doubts(machine, names)) and not machine.is_removed:
         others = name_some(title(one) for one in machine.roles if one.status != "removed")
         raise CommandFailed(
-            f"the removed {title(machine.removed[0])} has the same key as {others}, and could decrypt the new secret. "
+            f"the removed {title(doubts[0])} has the same key as {others}, and could decrypt the new secret. "
             "To lock that machine out, remove its other nodes too. If the removed one is a clone, delete machine.key "
-            f"on the original and restart Weft there. If you trust it, run `weft node resume {machine.removed[0].name}`"
+            f"on the original and restart Weft there. If you trust it, run `weft node resume {doubts[0].name}`"
             ", or list it in --to and pass --force. Nothing was changed"
         )
 
@@ -179,7 +190,7 @@ def warnings(status: SecretStatus, recipients: Collection[Recipient]) -> Iterato
     """What the operator should know before the secret is sent."""
     keys = {one.key for one in recipients}
     others = [one for one in status.holders if one.kind == "node" and as_recipient(one) not in recipients]
-    if copies := {title(one) for one in others if one.key in keys}:
+    if copies := {title(one) for one in others if one.key in keys and not one.shares_host}:
         yield (
             f"The {name_some(copies)} has the same key as a recipient. If it is a clone and not an earlier name, its "
             "owner can decrypt the new secret: delete machine.key on the recipient and restart Weft there first."

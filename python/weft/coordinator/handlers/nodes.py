@@ -53,8 +53,7 @@ class NodeHandlers:
     async def remove_node(self, call: Call) -> NodeRemovedBody:
         """DELETE /nodes/{node_id}."""
         node_id = parse_node_id(call.path["node_id"])
-        ban = BanMachine(node_id=node_id, spared_key=self._machines.only_coordinator_key() or UNSET)
-        await self._writer.submit(ban if call.query.ban else RemoveNode(node_id=node_id), call.cause)
+        await self._writer.submit(self._ban(node_id) if call.query.ban else RemoveNode(node_id=node_id), call.cause)
         state = self._writer.state
         banned = machine_of(state, node_id).is_banned if call.query.ban else UNSET
         return NodeRemovedBody(node_id=spell_node_id(node_id), remaining_nodes=len(state.nodes), banned=banned)
@@ -100,6 +99,13 @@ class NodeHandlers:
         node_id = parse_node_id(call.path["node_id"])
         await self._writer.submit(DrainNode(node_id=node_id), call.cause)
         return self._standing(node_id)
+
+    def _ban(self, node_id: NodeId) -> BanMachine:
+        return BanMachine(
+            node_id=node_id,
+            spared_key=self._machines.only_coordinator_key() or UNSET,
+            shares_host=self._machines.shares_host(node_id) or UNSET,
+        )
 
     async def check_admission(self, call: Call) -> Done:
         """GET /nodes/{node_id}/admission."""
