@@ -129,6 +129,20 @@ async def test_removal_spares_the_key_of_another_member_and_of_the_only_coordina
     assert ("spare", OTHER.public.hex()) in {(one["name"], one["key"]) for one in status["holders"]}
 
 
+async def test_resuming_a_successor_ends_its_drain_and_keeps_its_predecessor_out(client, lender):
+    await client.ok("POST", "/secret/reports", report(OTHER))
+    await client.ok("DELETE", "/nodes/a?ban=1")
+    await client.ok("POST", f"/nodes/a/resume?key={SPARE[0].public.hex()}")
+    await lender.join()
+    await client.ok("POST", "/nodes/a/drain")
+    for _ in range(2):
+        assert (await client.ok("POST", "/nodes/a/resume"))["status"] == "online"
+        refusal = await client("GET", f"/nodes/b/admission?key={OTHER.public.hex()}")
+        assert (refusal.json()["code"], "weft node resume" in refusal.text) == ("NODE_BANNED", False)
+    await client.ok("POST", f"/nodes/b/resume?key={OTHER.public.hex()}")
+    assert await is_admitted(client, "b", OTHER)
+
+
 @pytest.mark.parametrize("has_left", [False, True])
 @pytest.mark.parametrize("first_runs", [False, True])
 @pytest.mark.parametrize(
@@ -146,7 +160,7 @@ async def test_removal_tells_a_spare_from_a_clone_and_a_rename(
     await client.ok("POST", "/nodes", node_body("second", **{"hostname": "nodea", "lend_bytes": 1, **host}))
     for name in ("a", "second"):
         await client.ok("POST", "/secret/reports", report(OTHER, name))
-    await client.advance(1)
+    await client.advance_time(1)
     if first_runs:
         await lender.send_heartbeat()
     if has_left:

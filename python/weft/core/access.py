@@ -57,7 +57,7 @@ def removed_keys(view: View) -> dict[str, NodeId]:
 def check_admitted(view: View, node_id: NodeId, key: str | None = None) -> None:
     """Raise `NodeBanned` if an operator has removed the machine with this name, or the one with this key."""
     if key is not None and (name := removed_keys(view).get(key)) is not None:
-        raise _banned(name)
+        raise _banned(name, is_taken_over=_is_taken_over(view, name))
     if machine_of(view, node_id).is_banned:
         raise _banned(node_id)
 
@@ -65,8 +65,10 @@ def check_admitted(view: View, node_id: NodeId, key: str | None = None) -> None:
 def readmission(view: View, node_id: NodeId, key: str | None) -> tuple[Event, ...]:
     """The event that lifts a name's ban, and that of `key` or else of the name's keys; none if there is no ban.
 
-    So new hardware that takes over a name does not readmit its predecessor.
+    So new hardware that takes over a name does not readmit its predecessor, and neither does the end of its drain.
     """
+    if not key and _is_taken_over(view, node_id):
+        return ()
     removed, own = removed_keys(view), keys_of(view, node_id)
     keys = tuple(one for one, name in removed.items() if (one == key if key else name == node_id or one in own))
     is_banned = machine_of(view, node_id).is_banned
@@ -145,10 +147,15 @@ def record_writer_key(draft: Draft, key: str) -> None:
     _put_access(draft, replace(access, writer_keys=keys[-WRITER_KEYS_MAX:]))
 
 
-def _banned(node_id: NodeId) -> NodeBanned:
+def _is_taken_over(view: View, node_id: NodeId) -> bool:
+    """Whether a name stands for a member, and no longer for the machines that were removed under it."""
+    return node_id in view.nodes and not machine_of(view, node_id).is_banned
+
+
+def _banned(node_id: NodeId, *, is_taken_over: bool = False) -> NodeBanned:
+    elsewhere = "" if is_taken_over else f", or `weft node resume {node_id}` on any"
     return NodeBanned(
-        f"an operator has removed node {node_id}; it stays out until `weft up --join` runs on its machine, or "
-        f"`weft node resume {node_id}` on any",
+        f"an operator has removed node {node_id}; it stays out until `weft up --join` runs on its machine{elsewhere}",
         node_id=node_id,
     )
 
