@@ -22,6 +22,7 @@ from weft.dataplane.connector import Connector
 from weft.dataplane.endpoint import Endpoint
 from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.model.errors import BadArgument, EndpointNotFound, InvalidField, NodeNotFound
+from weft.model.ids import parse_node_id
 from weft.runtime.closing import Closeable
 
 T = TypeVar("T")
@@ -137,7 +138,7 @@ class Session(Closeable):
         found = {}
         for name in names:
             with contextlib.suppress(NodeNotFound, EndpointNotFound, InvalidField, BadArgument):
-                found[name] = self.ask(self.coordinator.endpoint(name))
+                found[name] = self.ask(self.coordinator.endpoint(parse_node_id(name)))
         return prefer_loopback(endpoint_records(found))
 
     def _client_endpoint(self) -> tuple[Endpoint, Connector]:

@@ -151,11 +151,15 @@ class PeerTransports:
             self._log(sentence)
         return peer
 
-    def accept(self, timeout_ms: int) -> Peer | None:
-        """The next peer that connected, by the best transport. None after the timeout."""
+    def accept(self, timeout_ms: int, on_name: Callable[[str], None] = lambda _: None) -> Peer | None:
+        """The next peer that connected, by the best transport. None after the timeout.
+
+        `on_name` gets the peer's name before the transport is chosen, so that it can fetch a missing record.
+        """
         peer = self._endpoint.accept(timeout_ms, plainly=True)
         if peer is None:
             return None
+        on_name(peer.name)
         with self._choosing:
             return self._keep(peer)
 

@@ -128,8 +128,11 @@ def test_member_of_a_large_cluster_follows_only_its_peers(
     monkeypatch.setattr("weft.client.transfers.member.ALL_ENDPOINTS_MAX", 0)
     with founded.join("a") as first, founded.join("b") as second, founded.join("stranger"):
         monkeypatch.setattr(Directory, "refresh", lambda *_: pytest.fail("all endpoints were fetched"))
-        assert (second.peer("a").name, first.accept(timeout=10).name) == ("a", "b")
+        monkeypatch.setattr(first._transports, "maintain", lambda: None)  # It would switch the transport later.
+        peers = second.peer("a"), first.accept(timeout=10)
+        assert [(peer.name, peer.transport) for peer in peers] == [("a", "ipc"), ("b", "ipc")]
         assert [report.name for report in first.transports()] == ["b"]
-        with pytest.raises(EndpointNotFound):
-            first.peer("nobody")
+        for name in ("nobody", "a/b", "..", "b?"):
+            with pytest.raises(EndpointNotFound):
+                first.peer(name)
         assert not first._transports.knows("stranger")

@@ -147,14 +147,7 @@ class Member(Closeable):
         ...     prefill.accept(timeout=10).name
         'decode'
         """
-        peer = self._transports.accept(required_timeout_in_ms(timeout, timeout_ms))
-        if peer is not None:
-            self._note_peer(peer.name)
-            if self._is_large and not self._transports.knows(peer.name):
-                self._endpoints_version = None  # If this request fails, the next heartbeat repeats it.
-                with contextlib.suppress(WeftError):
-                    self._refresh_records()
-        return peer
+        return self._transports.accept(required_timeout_in_ms(timeout, timeout_ms), self._look_up_caller)
 
     def transports(self) -> list[TransportReport]:
         """Report each peer's transport, its byte counts, and why faster transports were ruled out.
@@ -257,6 +250,13 @@ class Member(Closeable):
                 self._host = self._find_host()
         if (self._host, self._rdma) != self._published:
             self._register_endpoint()
+
+    def _look_up_caller(self, name: str) -> None:
+        self._note_peer(name)
+        if self._is_large and not self._transports.knows(name):
+            self._endpoints_version = None  # If this request fails, the next heartbeat repeats it.
+            with contextlib.suppress(WeftError):
+                self._refresh_records()
 
     def _note_peer(self, name: str) -> None:
         if len(self._peer_names) <= _FOLLOWED_MAX:
