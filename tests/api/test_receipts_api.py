@@ -111,7 +111,8 @@ async def test_posted_blob_can_have_receipt() -> None:
     async with with_layers() as setup:
         refused = await setup.client("POST", "/da/post", {"data_hex": HELLO, "receipt": True})
         assert refused.json()["code"] == "COMMITTEE_NOT_FOUND"
-        await setup.client.coordinator.writer.submit(committee(), internal_cause("test"))
+        writer = setup.client.coordinator.writer
+        await writer.submit(committee(writer.state), internal_cause("test"))
         posted = await setup.client.ok("POST", "/da/post", {"data_hex": HELLO, "receipt": True})
         assert (posted["commitment"], posted["receipt_number"]) == (COMMITMENT, 1)
         listed = await setup.client.ok("GET", "/receipts")

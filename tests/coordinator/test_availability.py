@@ -26,7 +26,7 @@ async def test_large_batch_is_split_to_fit_layer(lab: Lab) -> None:
     assert lab.positions(P) == list(range(1, tail + 1))
     assert max(len(blob) for _, blob in lab.primary._blobs) <= 4_000
     with pytest.raises(BatchTooLarge, match="split the request"):
-        await lab.write(register_node("n" * 4_000), "too much")
+        await lab.write(register_node("n", hostname="h" * 4_000), "too much")
     await lab.register(60)
     assert lab.positions(P)[-1] == tail + 1
 

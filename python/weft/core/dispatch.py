@@ -1,8 +1,9 @@
 """Dispatches commands and events to the functions that handle them.
 
 `decide` checks a command against a view and returns the events that carry it out, or raises `Rejected`; it changes
-nothing. `apply` applies one event to a draft and cannot fail, because `decide` has refused everything that could. Both
-use a table, and a test checks that every command and every event is in it.
+nothing, and trusts no field or signature of the command. `apply` applies one event to a draft and cannot fail, because
+`decide` has refused everything that could. Both use a table, and a test checks that every command and every event is in
+it.
 """
 
 from collections.abc import Callable
@@ -24,6 +25,8 @@ from weft.core import (
 )
 from weft.core import object as objects
 from weft.core import range as ranges
+from weft.core.command_fields import check_fields
+from weft.core.command_signatures import check_signatures
 from weft.core.decision_context import DecisionContext
 from weft.core.state import Draft, View
 from weft.model import commands, events
@@ -139,7 +142,11 @@ APPLICATIONS: Final[dict[type, Callable[[Draft, Any], None]]] = {
 
 def decide(view: View, command: Command, context: DecisionContext) -> tuple[Event, ...]:
     """The events that carry out a command; none if there is nothing to change. Raises `Rejected`."""
-    return DECISIONS[type(command)](view, command, context)
+    check_fields(command)
+    decided = DECISIONS[type(command)](view, command, context)
+    if decided:
+        check_signatures(view, command)
+    return decided
 
 
 def apply(draft: Draft, event: Event) -> None:

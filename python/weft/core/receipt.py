@@ -94,6 +94,8 @@ def decide_record_receipts(view: View, command: RecordReceipts, context: Decisio
         return ()
     if run.first != marks.signed + 1 or run.first + run.count - 1 > marks.requested or run.count < 1:
         raise InvalidField(f"receipts are signed in order, and {marks.signed + 1} is the next", field="first")
+    if run.count > RECEIPTS_RUN_MAX:
+        raise InvalidField(f"one signature covers at most {RECEIPTS_RUN_MAX} receipts", field="count")
     if run.epoch != marks.epoch:
         raise StaleGeneration(f"epoch {run.epoch} has ended; this is epoch {marks.epoch}")
     return (ReceiptsSigned(run=run),)

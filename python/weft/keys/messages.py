@@ -14,6 +14,7 @@ from nacl.bindings import crypto_sign_ed25519_sk_to_curve25519 as exchange_secre
 from nacl.exceptions import CryptoError
 
 from weft.api.secret import KeyringReport, RotationOrder
+from weft.model import commands
 from weft.model.access import Recipient
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import BadMessage
@@ -32,6 +33,11 @@ def sign(message: Signed, key: SigningKey) -> Signed:
 def check_signature(message: KeyringReport | RotationOrder) -> None:
     """Raise `BadSignature` unless the holder of the message's `key` has signed it."""
     verify(PublicKey(bytes.fromhex(message.key)), Domain.MACHINE, _covered(message), bytes.fromhex(message.signature))
+
+
+def as_signed(message: KeyringReport | RotationOrder) -> commands.Signed:
+    """The message in the form in which a command carries it."""
+    return commands.Signed(message=_covered(message), signature=bytes.fromhex(message.signature))
 
 
 def seal_successor(new: bytes, old: bytes, key: str) -> str:

@@ -391,11 +391,19 @@ class BanMachine(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     shares_host: bool | msgspec.UnsetType = msgspec.UNSET
 
 
+class Signed(msgspec.Struct, frozen=True, kw_only=True):
+    """The bytes that a machine has signed with its key, and the signature."""
+
+    message: bytes
+    signature: bytes
+
+
 class PresentKey(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Record the public key of a node's machine."""
+    """Record the public key of a node's machine, which has `signed` a report under this name."""
 
     node_id: NodeId
     key: str
+    signed: Signed
 
 
 class AdvanceRotation(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -403,6 +411,7 @@ class AdvanceRotation(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     rotation: Rotation
     key: str
+    signed: Signed
 
 
 Command = (

@@ -14,7 +14,7 @@ from weft.coordinator.liveness.recent_borrowers import RecentBorrowers
 from weft.coordinator.machines import Machines
 from weft.coordinator.writer.writer import Writer
 from weft.core.access import access_of, keys_of, machine_of, names_of, removed_keys
-from weft.keys.messages import check_signature
+from weft.keys.messages import as_signed, check_signature
 from weft.model.access import Recipient
 from weft.model.commands import AdvanceRotation, PresentKey
 from weft.model.ids import NodeId
@@ -54,7 +54,8 @@ class SecretHandlers:
         if report.node_id is not None:
             node_id = NodeId(report.node_id)
             if report.key not in keys_of(state, node_id) or report.key in removed_keys(state):
-                await self._writer.submit(PresentKey(node_id=node_id, key=report.key), call.cause)
+                command = PresentKey(node_id=node_id, key=report.key, signed=as_signed(report))
+                await self._writer.submit(command, call.cause)
         return self.take_report(report)
 
     def take_report(self, report: KeyringReport) -> KeyringTarget:
@@ -71,7 +72,8 @@ class SecretHandlers:
         """POST /secret/rotation."""
         order = call.body
         check_signature(order)
-        answer = await self._writer.submit(AdvanceRotation(rotation=order.rotation, key=order.key), call.cause)
+        command = AdvanceRotation(rotation=order.rotation, key=order.key, signed=as_signed(order))
+        answer = await self._writer.submit(command, call.cause)
         before = self._step, len(self._sealed_secrets)
         if self._step != self._target():
             self._step, self._sealed_secrets = self._target(), {}

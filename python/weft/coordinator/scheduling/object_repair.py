@@ -31,7 +31,8 @@ from weft.api.objects import NOT_LISTED_YET
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.placement_nodes import Roster
-from weft.coordinator.writer.writer import GENERATION_SEEN_MAX, Writer, internal_cause
+from weft.coordinator.writer.writer import Writer, internal_cause
+from weft.core.command_fields import GENERATION_SEEN_MAX
 from weft.core.hash_ring import FilteredRing, Ring
 from weft.core.object_placement import takers
 from weft.core.object_repair_index import Need, Replication
