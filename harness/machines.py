@@ -1,8 +1,11 @@
 """A simulated machine: a network namespace with one device, `eth0`. `network.py` creates and connects them."""
 
+import ctypes
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,6 +36,16 @@ class Machine:
     def command(self, *command: str) -> list[str]:
         """Return a command that runs this one in the machine's network."""
         return ["ip", "netns", "exec", self.namespace, *command]
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Let this thread's new sockets belong to the machine."""
+        with Path("/proc/thread-self/ns/net").open() as own, Path(f"/run/netns/{self.namespace}").open() as other:
+            _enter_network(other.fileno())
+            try:
+                yield
+            finally:
+                _enter_network(own.fileno())
 
     def try_run(self, *command: str) -> "subprocess.CompletedProcess[str]":
         """Run a command to its end; `weft` is the one of this checkout."""
@@ -81,6 +94,11 @@ class Machine:
         inherited = {name: value for name, value in os.environ.items() if name not in OWN_SETTINGS}
         path = f"{Path(sys.executable).parent}:{inherited['PATH']}"
         return {**inherited, "HOME": str(self.home or Path.home()), "PATH": path}
+
+
+def _enter_network(descriptor: int) -> None:
+    if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0) != 0:
+        raise OSError(ctypes.get_errno(), "setns")
 
 
 def administer(*command: str, lines: str = "") -> str:

@@ -1,7 +1,7 @@
 # The checks and test suites. The Makefile at the root includes this file.
 # $(SET_UP) installs what a suite needs: see environments.toml.
 
-.PHONY: lint quick test test-all later-stages test-rust test-python test-fallbacks test-release coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
+.PHONY: lint quick test test-all later-stages test-rust test-python test-fallbacks test-release test-chain coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
 
 # The Python tests test the other two.
 TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload --exclude weft-run-protocol --exclude weft-run-server
@@ -71,7 +71,7 @@ test-rust: build  ## the Rust tests that make test leaves out
 	@$(CARGO_TEST) $(TESTED_CRATES) --doc
 
 test-python: build  ## the Python tests that make test leaves out, except the long ones; as root, installs Debian packages
-	@$(SET_UP) tools postgres gpu browser alerts terminal bus guests allocators mpi capture datasets
+	@$(SET_UP) tools postgres gpu browser alerts terminal bus guests allocators mpi capture datasets cometbft
 	@echo "weft: the other Python tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run  # They use the examples and libraries that this builds.
 	@# They often wait, so the release library is built meanwhile. If that fails, test-release reports why.
@@ -91,6 +91,11 @@ test-release: build  ## weft run with the release library, for an ordinary user,
 	@echo "weft: weft run with the release library"
 	@$(BUILD_RELEASE_LIBRARY)
 	@$(PYTHON) -m tests.release_library $(CARGO_TARGET_DIR)/release/libweft_preload.so
+
+test-chain: build  ## Byzantine fault tolerant coordinators with the real CometBFT, which this installs with Go, then SEEDS=10 chaos runs; as root
+	@$(SET_UP) tools cometbft
+	@CHAIN_REQUIRED=1 $(PYTHON) -m pytest -q -m 'long or not long' tests/process/chain tests/conformance/test_engines.py tests/coordinator/test_chain_fuzzing.py
+	@$(PYTHON) -m tests.chaos chain --seeds $(call SEED_COUNT,10) $(SEED_OPTION)
 
 coverage: build  ## how much of the Python code the tests in one process run; browse .build/coverage/index.html
 	@$(SET_UP) coverage
@@ -206,6 +211,7 @@ sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged af
 	@$(PYTHON) -m pytest -q -m long --numprocesses $(or $(WORKERS),3)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION) --agents 6 --regions
+	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,100) $(SEED_OPTION) --agents 10 --members 4
 	@$(PYTHON) -m tests.simulation.administration --jobs $$(nproc) --seeds $(call SEED_COUNT,500) $(SEED_OPTION)
 
 chaos: build  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies, then failovers, an outage and restarts under jobs; SEED=7 picks who

@@ -7,7 +7,7 @@ action breaks, another repairs it with more weight, so that the cluster keeps wo
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
 from tests.simulation.borrower import Borrower
 from tests.simulation.region_use import Contents
@@ -61,6 +61,8 @@ class Harmable(Protocol):
 class Actions:
     """Chooses and performs the actions."""
 
+    MORE_WEIGHTS: ClassVar[dict[str, float]] = {}
+
     def __init__(self, cluster: Cluster, chance: random.Random, *, uses_regions: bool = False) -> None:
         self.cluster = cluster
         self.chance = chance
@@ -70,7 +72,7 @@ class Actions:
         self.tenants = [Tenant(cluster, f"t{order}") for order in range(2)]
         self.watchers = [Watcher(cluster, f"w{order}") for order in range(2)]
         self._returns_s: list[tuple[float, Callable[[], None]]] = []
-        weights = {**WEIGHTS, **REGION_WEIGHTS} if uses_regions else WEIGHTS
+        weights = {**WEIGHTS, **(REGION_WEIGHTS if uses_regions else {}), **self.MORE_WEIGHTS}
         self._table = [(weight, getattr(self, name)) for name, weight in weights.items()]
         self._total = sum(weight for weight, _ in self._table)
 

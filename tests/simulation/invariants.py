@@ -18,6 +18,7 @@ from weft.model.attachment import Mode
 from weft.model.batch import Batch, unseal
 from weft.model.ids import Position
 from weft.model.stripes import STRIPE_BYTES
+from weft.testing.lying_member import FORGED_BYTES
 
 
 class BrokenError(AssertionError):
@@ -58,11 +59,11 @@ class Judge:
         """The commitment of the batch at a position, as layers know it."""
         places = self.cluster.places
         assert places is not None, "only layers use commitments"
-        batch, body = self.batches[position - 1], self.cluster.hosts[0].rows()[position - 1].body
+        batch, body = self.batches[position - 1], self.cluster.rows()[position - 1].body
         return commit_to(wrap(places.key, batch.cluster_id, Kind.BATCH, position, body))
 
     def _follow(self) -> list[Batch]:
-        rows = self.cluster.hosts[0].rows()
+        rows = self.cluster.rows()
         known = len(self.batches)
         if len(rows) < known:
             raise BrokenError(f"{known - len(rows)} batches that were synced are gone from the journal")
@@ -124,6 +125,12 @@ def invariant_writes_are_logged_once_acknowledged(judge: Judge) -> None:
         if places is not None and not places.keeps(judge.commitment_of(position)):
             raise BrokenError(f"{what} was acknowledged as available at {position}, and no layer has it")
     promised.clear()
+
+
+def invariant_no_lie_is_committed(judge: Judge) -> None:
+    """Only the lying members of a chain give an object this size."""
+    if any(stored.size_bytes == FORGED_BYTES for stored in judge.state.objects.values()):
+        raise BrokenError("a forged event is in the log")
 
 
 def invariant_no_promise_was_broken(judge: Judge) -> None:

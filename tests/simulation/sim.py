@@ -24,6 +24,7 @@ from typing import TextIO
 import msgspec
 
 from tests.simulation.actions import Actions
+from tests.simulation.chain_actions import ChainActions
 from tests.simulation.invariants import BrokenError, Judge
 from tests.simulation.observer import ObservedCluster
 from weft.core.holdings import target_extents
@@ -99,24 +100,26 @@ class Simulation:
         agents: int = AGENTS,
         steps: int = STEPS,
         uses_regions: bool = False,
+        members: int = 0,
         out: TextIO | None = None,
     ) -> None:
         chance = random.Random(f"simulation {seed}")
-        layered, paired = kind_of(seed)
+        layered, paired = (False, False) if members else kind_of(seed)
         self.seed = seed
         self.steps = steps
         self.cluster = ObservedCluster(
             seed,
             agents=agents,
             lend_stripes=64,
-            on_memory=chance.random() < 0.25 and not (layered or paired),
+            on_memory=chance.random() < 0.25 and not (layered or paired or members),
             cloud=chance.random() < 0.7,
             layered=layered,
             on_chain=chance.random() < 0.5,
             paired=paired,
+            members=members,
             out=out,
         )
-        self.actions = Actions(self.cluster, chance, uses_regions=uses_regions)
+        self.actions = (ChainActions if members else Actions)(self.cluster, chance, uses_regions=uses_regions)
         self.judge = Judge(self.cluster)
         self.judge.watchers = self.actions.watchers
         self._chance = chance
@@ -205,7 +208,7 @@ class Simulation:
     def _replay_all(self) -> None:
         """Replay the whole log from the beginning without interruption."""
         state = State()
-        for row in self.cluster.hosts[0].rows():
+        for row in self.cluster.rows():
             state.merge(follow(state, unseal(row.body, Position(row.position))))
         if state_digest(state) != state_digest(self.judge.state):
             raise BrokenError("replaying the whole log gives another state than following it did")
@@ -414,7 +417,7 @@ def _run(seed: int, flags: argparse.Namespace) -> tuple[bool, str]:
         with contextlib.ExitStack() as stack:
             out = stack.enter_context(Path(flags.trace).open("w")) if flags.trace else None
             flagged = {"agents": flags.agents, "steps": flags.steps, "uses_regions": flags.regions}
-            outcome = Simulation(seed, **flagged, out=out).run()
+            outcome = Simulation(seed, **flagged, members=flags.members, out=out).run()
     except SimulationFailedError as error:
         report = [f"seed {seed} FAILED at step {error.step}: {error.what}"]
         if flags.last:
@@ -422,6 +425,7 @@ def _run(seed: int, flags: argparse.Namespace) -> tuple[bool, str]:
         report.append(
             f"    reproduce: python -m tests.simulation.sim --seed {seed} --agents {flags.agents} --steps {flags.steps}"
             + (" --regions" if flags.regions else "")
+            + (f" --members {flags.members}" if flags.members else "")
         )
         return False, "\n".join(report)
     counted = " ".join(f"{name}={count}" for name, count in outcome.counts.items())
@@ -440,6 +444,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--agents", type=int, default=AGENTS, help="machines in each cluster")
     parser.add_argument("--steps", type=int, default=STEPS, help="actions in each run")
     parser.add_argument("--regions", action="store_true", help="mostly use regions; best with few machines")
+    parser.add_argument("--members", type=int, default=0, help="run this many coordinators as a chain")
     parser.add_argument("--jobs", type=int, default=1, help="processes that share the seeds")
     parser.add_argument("--last", type=int, default=12, help="lines of the trace to print for a failure")
     parser.add_argument("--trace", metavar="FILE", help="where to write every line of the trace")

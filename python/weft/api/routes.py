@@ -8,6 +8,7 @@ from typing import Final
 
 from weft.api.arrays import ARRAYS
 from weft.api.caches import CACHES
+from weft.api.chain import CHAIN
 from weft.api.cluster import CLUSTER
 from weft.api.coordinators import COORDINATORS
 from weft.api.endpoints import ENDPOINTS
@@ -50,6 +51,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *OVERVIEW,
     *STATE,
     *COORDINATORS,
+    *CHAIN,
     *SECRET,
     *RECEIPTS,
 )

@@ -77,8 +77,12 @@ class LogAvailability:
         *,
         shared: SharedJournal | None = None,
         available_ms_max: int = AVAILABLE_MS_MAX,
+        guards_forks: bool = True,
     ) -> None:
-        """`shared` is the journal again, if other coordinators use it too."""
+        """`shared` is the journal again, if other coordinators use it too.
+
+        Without `guards_forks`, a rival batch in the primary stops no write: a chain's log cannot fork.
+        """
         assert Role.PRIMARY in layers, "a fallback needs a primary"
         self._key, self._journal, self._log, self._cluster_id = key, journal, log, NO_CLUSTER
         self.primary_changed = False
@@ -106,7 +110,7 @@ class LogAvailability:
             available_ms_max,
             self._anchor,
         )
-        chain = ordered(self._primary)
+        chain = ordered(self._primary) if guards_forks else None
         self._guard = None if chain is None else ForkGuard(chain, journal, self.shipping, state, key, log)
         guards, check_soon = {Role.PRIMARY: self._guard}, self.monitor.check_soon
         self.followers = {

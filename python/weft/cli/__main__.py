@@ -18,6 +18,7 @@ from weft.cli.lazy_group import LazyGroup
 _MODULES: Final = {
     "bench": "weft.cli.bench:bench",
     "cache": "weft.cli.cache:cache",
+    "chain": "weft.cli.chain:chain",
     "coordinator": "weft.cli.servers:coordinator",
     "demo": "weft.cli.demo.command:demo",
     "doctor": "weft.cli.doctor.command:doctor",
@@ -53,7 +54,7 @@ _SECTIONS: Final = {
     "Common commands": ("up", "down", "status", "run", "top", "ui", "job", "doctor", "demo"),
     "Data": ("load", "save", "region", "cache", "put", "get", "object", "mount", "guest"),
     "Administration": ("join", "node", "service", "secret", "encryption", "tls", "coordinator", "bench"),
-    "Event log and placement": ("events", "ledger", "witness", "receipt", "placement", "schedule"),
+    "Event log and placement": ("events", "ledger", "chain", "witness", "receipt", "placement", "schedule"),
 }
 _MEANT: Final = {
     "drain": "`weft node drain NODE`",

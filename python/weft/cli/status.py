@@ -6,11 +6,13 @@ from contextlib import nullcontext, suppress
 
 import click
 from click.exceptions import Exit
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 from rich.table import Table
 
+from weft.api.chain import ChainStatus
 from weft.api.overview import CoordinatorOverview
 from weft.cli.cache import cache_table
+from weft.cli.chain import describe_margin, member_table, member_troubles
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.coordinators import probed_overview, write_trouble
 from weft.cli.output import console, format_age, format_count, new_table, print_json
@@ -56,6 +58,7 @@ class Status(Struct, frozen=True, kw_only=True):
     engines: list[EngineOverview] = []
     users: list[UserOverview] = []
     coordinators: list[CoordinatorOverview] = []
+    chain: ChainStatus | UnsetType = UNSET
     is_writable: bool = True
 
 
@@ -81,12 +84,18 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
 def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview]], None] | None = None) -> Status:
     """Ask the coordinators. Raises ClusterNotFound without nodes, after passing on the engines, which need none."""
     overview, caches, failure = OverviewPart(), [], None
+    chain: ChainStatus | UnsetType = UNSET
     try:
         # A coordinator of an earlier version lacks these routes.
         with suppress(NotFound):
-            caches = cluster.caches()
-        with suppress(NotFound):
-            overview = probed_overview(cluster)
+            chain = cluster.ask(cluster.coordinator.chain())
+        if chain is not UNSET and chain.failures_left < 0:
+            failure = describe_margin(chain)
+        else:
+            with suppress(NotFound):
+                caches = cluster.caches()
+            with suppress(NotFound):
+                overview = probed_overview(cluster)
     except Failed as error:
         # Followers still describe the nodes and regions.
         if isinstance(error, Unavailable) or len(cluster.urls) > 1:
@@ -99,17 +108,19 @@ def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview
         if overview.engines and on_lone_engines is not None:
             on_lone_engines(overview.engines)
         raise
+    lagging = [] if chain is UNSET else member_troubles(chain)
     return Status(
         cluster=described,
         endpoints=cluster.endpoints().endpoints,
         regions=cluster.capacity(),
         caches=caches,
-        troubles=[failure] if failure else overview.cluster.troubles if overview.cluster else [],
+        troubles=[failure] if failure else [*(overview.cluster.troubles if overview.cluster else ()), *lagging],
         suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
         failed_jobs=overview.failed_jobs or [],
         engines=overview.engines or [],
         users=overview.users or [],
         coordinators=overview.coordinators or [],
+        chain=chain,
         is_writable=failure is None and (overview.cluster is None or overview.cluster.is_writable),
     )
 
@@ -123,7 +134,10 @@ def _print(shown: Status, url: str, *, peers: bool) -> None:
         f"{format_size(shown.regions.lent_bytes)} lent, "
         f"{format_size(shown.regions.free_bytes)} free"
     )
-    if shown.coordinators:
+    if shown.chain is not UNSET:
+        out.print(member_table(shown.chain))
+        out.print(describe_margin(shown.chain))
+    elif shown.coordinators:
         out.print(_coordinator_table(shown.coordinators))
     out.print(_node_table(shown))
     protection = describe_protection(url, shown.cluster, shown.endpoints)

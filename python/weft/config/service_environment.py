@@ -32,6 +32,7 @@ _PATHS: Final = (
     "POOL_MANAGERD_RUNTIME_DIR",
     "SSL_CERT_DIR",
     "SSL_CERT_FILE",
+    "WEFT_CHAIN",
     "WEFT_DATA_DIR",
     "WEFT_SECRET_FILE",
     "WEFT_TLS_CA",

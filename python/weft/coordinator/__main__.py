@@ -23,6 +23,7 @@ if __name__ == "__main__":
     gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
 
 import uvloop
+from msgspec.structs import replace
 
 from weft.availability.layer import Layer
 from weft.availability.layers import MemoryLayer
@@ -43,6 +44,10 @@ from weft.config import (
 )
 from weft.config.credentials import is_secret_quoted
 from weft.coordinator.app import Coordinator
+from weft.coordinator.chain.directory import open_member
+from weft.coordinator.chain.founding import found_chain
+from weft.coordinator.chain.membership import Membership, find_membership
+from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import FOLDER, FileVault, MemoryVault
@@ -64,7 +69,7 @@ from weft.journal.acknowledged import AcknowledgedTail
 from weft.journal.lock import ProcessLock
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.keys.machine_key import open_machine_key
-from weft.model.availability import Role
+from weft.model.availability import Acknowledgement, Role
 from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.journal_address import JournalKind
 from weft.receipts import SigningKey
@@ -79,6 +84,10 @@ from weft.telemetry import Log, LogBridge
 
 SNAPSHOTS = "snapshots"
 """The folder of snapshots in the data directory."""
+_NOT_IN_A_CHAIN: Final = (
+    "this machine is a member of a chain, and its journal is only a cache, which it repairs at its start. If all "
+    "members have lost the chain, run this with another --data-dir and without WEFT_CHAIN, and found a new chain there"
+)
 _SWITCH_S: Final = 0.001
 """How long the event loop may hold the interpreter lock while the journal's thread wants it: a whole batch waits for
 that thread. Python's default of five milliseconds is forty times what a good disk takes for a sync."""
@@ -94,19 +103,24 @@ def main(arguments: list[str] | None = None) -> int:
     log = Log(sys.stderr, clock.now_ms, process="coordinator", pid=os.getpid())
     logging.basicConfig(handlers=[LogBridge(log)], level=logging.WARNING)
     try:
-        settings = read_coordinator_settings(
-            os.environ,
-            host=flags.host,
-            port=flags.port,
-            data_dir=flags.data_dir,
-            journal="memory" if flags.memory else flags.journal,
-            advertise=flags.advertise,
-        )
+        journal = "memory" if flags.memory else flags.journal
+        membership = None if flags.found_chain else find_membership(os.environ, flags.data_dir, journal)
+        given = {"host": flags.host, "port": flags.port, "journal": journal, "advertise": flags.advertise}
+        if membership is not None:
+            given = membership.complete(given, os.environ)
+        settings = read_coordinator_settings(os.environ, data_dir=flags.data_dir, **given)
         limits = limits_of(settings)
+        if flags.found_chain:
+            founding = found_chain(flags.found_chain, flags.member, settings, os.environ, clock, SystemRandom(), log)
+            sys.stdout.write(asyncio.run(founding) + "\n")
+            return 0
         offline = OfflineLedger(
             settings, _snapshots(settings, PublisherKey(settings.keyring)), os.environ, clock, SystemRandom(), log
         )
         if (work := _offline_work(flags, offline)) is not None:
+            if membership is not None:
+                work.close()
+                raise Misconfigured(_NOT_IN_A_CHAIN, variable="WEFT_CHAIN")
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 runner.run(work)
             return 0
@@ -117,7 +131,7 @@ def main(arguments: list[str] | None = None) -> int:
             bind(settings.host, settings.port) as listener,
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
-            runner.run(_serve(settings, limits, listener, clock, log))
+            runner.run(_serve(settings, limits, membership, listener, clock, log))
     except WeftError as error:
         # `weft up` shows the last line, and a database driver's message may have several.
         sys.stderr.write(f"weft coordinator: {' '.join(str(error).splitlines())}\n")
@@ -126,7 +140,12 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 async def _serve(
-    settings: CoordinatorSettings, limits: Limits, listener: socket.socket, clock: SystemClock, log: Log
+    settings: CoordinatorSettings,
+    limits: Limits,
+    membership: Membership | None,
+    listener: socket.socket,
+    clock: SystemClock,
+    log: Log,
 ) -> None:
     _check_core(settings, log)
     configured = read_layer_settings(os.environ)
@@ -139,10 +158,15 @@ async def _serve(
         )
     # A journal in a file has its own lock. With a shared journal, the rest of the data directory still belongs to one
     # process.
-    lock = ProcessLock.take(settings.data_dir / SHARED_LOCK) if settings.journal.is_shared else None
+    has_others = settings.journal.is_shared or membership is not None
+    lock = ProcessLock.take(settings.data_dir / SHARED_LOCK) if has_others else None
     keys = ClusterKeys(settings.keyring)
     layers = open_layers(configured, clock, SystemRandom(), keys.publisher, settings.data_dir)
-    opened = await _open_log(settings, layers, keys.publisher, clock, log)
+    if membership is None:
+        opened = await _open_log(settings, layers, keys.publisher, clock, log)
+    else:
+        ports = await open_member(membership.chain, membership.own, settings.data_dir, keys, os.environ, log)
+        opened = _OpenedLog(ports.cached.journal, None, None, ports)
     machine_key = _machine_key(settings, log)
     if isinstance(configured.primary, CelestiaSettings) and configured.primary.namespace is None:
         log.info(
@@ -193,6 +217,7 @@ class _OpenedLog(NamedTuple):
     journal: Journal
     shared: SharedJournal | None
     acknowledged: AcknowledgedTail | None
+    chain: ChainPorts | None = None
 
 
 async def _open_log(
@@ -226,7 +251,9 @@ def _assemble(
     clock: SystemClock,
     log: Log,
 ) -> Coordinator:
-    profile = settings.profile
+    profile, policy = settings.profile, read_availability_policy(os.environ)
+    if opened.chain is not None:
+        policy = replace(policy, acknowledgement=Acknowledgement.COMMITTED)
     return Coordinator(
         opened.journal,
         clock,
@@ -245,14 +272,15 @@ def _assemble(
         limits=limits,
         shared=opened.shared,
         address=settings.advertise or _default_url(settings.host, port),
-        snapshots=_snapshots(settings, keys.publisher),
+        snapshots=_snapshots(settings, keys.publisher) if opened.chain is None else opened.chain.cache.snapshots,
         layers=layers,
-        availability=read_availability_policy(os.environ),
+        availability=policy,
         # Cursors on disk would outlive a journal in memory.
         directory=None if settings.journal.kind is JournalKind.MEMORY else settings.data_dir,
         committee=_committee(settings),
         host_names=own_names(settings.host, urlsplit(settings.advertise or "").hostname),
         acknowledged=opened.acknowledged,
+        chain=opened.chain,
     )
 
 
@@ -270,7 +298,7 @@ async def _answer_requests(
     follow_keys(coordinator.keys, server, coordinator.gate, needs_token=bool(settings.tokens))
     notice = EncryptionNotice(server, os.environ, settings, log)
     following = [start_background("watching the encryption setting", notice.watch)]
-    if settings.journal.is_shared:
+    if settings.journal.is_shared or coordinator.member is not None:
         from weft.coordinator.failover_notice import FailoverNotice
 
         failover = FailoverNotice(
@@ -396,6 +424,8 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--choose-branch", metavar="ID", help="make a branch the log, archive the others, and exit")
     parser.add_argument("--authenticate", action="store_true", help="sign the log from now on, and exit")
     parser.add_argument("--begin-log", action="store_true", help="replace any log with a new, empty one, and exit")
+    parser.add_argument("--found-chain", type=Path, metavar="FILE", help="write the file of a new chain, and exit")
+    parser.add_argument("--member", action="append", default=[], help="a member of that chain; at least four")
     parser.add_argument("--memory", action="store_true", help="keep the journal in memory; it is lost on exit")
     return parser
 

@@ -13,11 +13,14 @@ from weft import __version__
 from weft.api.routes import ROUTES
 from weft.availability.layer import Layer
 from weft.availability.service import LogAvailability
+from weft.coordinator.chain.member import Member
+from weft.coordinator.chain.writer import ChainPorts, ChainWriter
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
 from weft.coordinator.handlers.arrays import ArrayHandlers
 from weft.coordinator.handlers.attachments import AttachmentHandlers
 from weft.coordinator.handlers.caches import CacheHandlers
+from weft.coordinator.handlers.chain import ChainHandlers
 from weft.coordinator.handlers.cluster import ClusterHandlers
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.handlers.endpoints import EndpointHandlers
@@ -76,7 +79,8 @@ from weft.journal.authentication import AuthenticatedJournal
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import AvailabilityPolicy, Role
 from weft.model.errors import Failed
-from weft.model.keyring import Keyring
+from weft.model.grant import http_token
+from weft.model.keyring import Keyring, secret_id
 from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Clock, Random
 from weft.runtime.restarting import Work, start_background
@@ -123,6 +127,7 @@ class Coordinator:
         host_names: Collection[str] | None = None,
         acknowledged: AcknowledgedTail | None = None,
         machine_key: str | None = None,
+        chain: ChainPorts | None = None,
     ) -> None:
         """`shared` is the same journal if other coordinators use it too, and `address` is where they reach this one.
 
@@ -131,16 +136,14 @@ class Coordinator:
 
         `acknowledged` notes how far a shared journal has the log, before anybody is answered. The holder of
         `machine_key` may rotate the secret once this coordinator has been the writer.
+        With `chain`, this is a member of it, and `journal` is that of its cache.
 
         `stopwatch` returns seconds with a finer resolution than the clock. Without it, durations below 1 ms count as 0.
         """
         self.keys = secret if isinstance(secret, ClusterKeys) else ClusterKeys(Keyring((secret,)))
         self._journal = AuthenticatedJournal(journal, lambda: self.keys.keyring, is_shared=shared is not None)
-        self._clock = clock
-        self._random = random
-        self._log = log
-        self._name = name
-        self._limits = limits
+        self._clock, self._random, self._log = clock, random, log
+        self._name, self._limits, self._chain = name, limits, chain
         self._ids = RequestIds(random.draw(16))
         # Metrics need no token in the cloud profile, as in the node API.
         self.gate = Gate(tokens, exempt=() if home else ("show_metrics",), loopback_exempt=loopback_exempt)
@@ -183,6 +186,11 @@ class Coordinator:
 
     def _write_log(self, acknowledged: AcknowledgedTail | None, machine_key: str | None) -> None:
         self._watched = WatchedJournal(self._journal, self._clock, self._log)
+        self._acknowledged = acknowledged
+        self.member: Member | None = None
+        if self._chain is not None:
+            self._join_chain(self._chain)
+            return
         self.writer = Writer(
             cast("Journal", self._watched),
             self._clock,
@@ -196,9 +204,33 @@ class Coordinator:
             check_term=self.keys.check,
             seal=self._journal.seal,
         )
-        self._acknowledged = acknowledged
         if acknowledged is not None:
             self.writer.listen(lambda draft, _: acknowledged.record(draft.position, draft.log_digest))
+
+    def _join_chain(self, ports: ChainPorts) -> None:
+        self.writer = writer = ChainWriter(
+            ports,
+            self._clock,
+            self._random,
+            lambda: self._beats.silent(),
+            self._log,
+            self.metrics,
+            name=self._name,
+            secret_id=lambda: secret_id(self.keys.keyring.newest),
+            queue_max=self._limits.queue_max,
+            append_ms_max=self._limits.append_ms_max,
+        )
+        self.member = Member(
+            ports,
+            writer,
+            self._clock,
+            self._log,
+            self.metrics,
+            token=lambda: http_token(self.keys.keyring.current),
+            on_begun=self._on_begun,
+            on_followed=lambda: self._beats.discount(_FOLLOWER_GRACE_MS),
+            lease_ms=self._limits.term_lease_ms,
+        )
 
     def _follow_nodes(self) -> None:
         """Which nodes are there, can be reached, and take work."""
@@ -248,6 +280,7 @@ class Coordinator:
             self.metrics,
             shared=shared,
             available_ms_max=self._limits.available_ms_max,
+            guards_forks=self._chain is None,
         )
 
     def _register_nodes(self, cluster_name: str) -> None:
@@ -333,7 +366,9 @@ class Coordinator:
                 operations[name] = getattr(handlers, name)
         return Service(
             routes=ROUTES,
-            handlers=answer_from_state(self.rotation.borrowers.watch(operations), self.writer),
+            handlers=answer_from_state(
+                self.rotation.borrowers.watch(operations), self.writer, in_chain=self._chain is not None
+            ),
             gate=self.gate,
             position=lambda: self.writer.state.marks.position,
             mint_request_id=self._ids.mint_request_id,
@@ -346,10 +381,10 @@ class Coordinator:
             cross_origin=CrossOriginGuard(host_names),
         )
 
-    def _share_journal(self, shared: SharedJournal | None, address: str) -> LeaderElection | None:
-        """What decides which coordinator writes, if several share the journal."""
+    def _share_journal(self, shared: SharedJournal | None, address: str) -> LeaderElection | Member | None:
+        """What decides which coordinator writes, if there are several."""
         if shared is None:
-            return None
+            return self.member
         return LeaderElection(
             self.writer,
             shared,
@@ -365,10 +400,11 @@ class Coordinator:
 
     async def start(self) -> None:
         """Replay the log, then begin a term as the writer, or follow the current writer. Raises `JournalFailed`."""
-        await self.snapshots.begin()
-        self._journal.start_from(self.writer.state)
-        if self.availability is not None:
-            await self.availability.check()
+        if self._chain is None:  # A member's cache is loaded already, and may lack what it has shipped.
+            await self.snapshots.begin()
+            self._journal.start_from(self.writer.state)
+            if self.availability is not None:
+                await self.availability.check()
         if self._election is not None:
             await self._election.start()
         else:
@@ -376,7 +412,7 @@ class Coordinator:
         state = self.writer.state
         self.keys.check(state)
         self.keys.follow(state)
-        if not self._journal.is_authenticated:
+        if not self._journal.is_authenticated and self._chain is None:
             self._log.warning(
                 "the journal is not authenticated, so anyone who can write to it controls the cluster; when all "
                 "coordinators are upgraded, run: weft ledger authenticate"
@@ -502,6 +538,8 @@ class Coordinator:
         return self._election.sees_writer
 
     def _find_write_trouble(self) -> str | None:
+        if self.member is not None:
+            return self.member.find_trouble()
         return write_trouble(self.writer, self._watched, self.availability)
 
     def _on_begun(self) -> None:
@@ -627,7 +665,7 @@ class Coordinator:
             ObjectHandlers(writer, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
             self._region_handlers(),
-            RangeHandlers(writer),
+            *(RangeHandlers(writer), ChainHandlers(self.member)),
             *(layers, receipts, caches, self._overview, self.coordinators, self.rotation, self.engines),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),
         )

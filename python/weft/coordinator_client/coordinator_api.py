@@ -13,6 +13,7 @@ from msgspec.structs import asdict, replace
 
 from weft.api.arrays import ArrayGrant, ArrayGrantBody, PublishBody
 from weft.api.caches import CacheBody, CacheDeletedBody, CacheInfo, CacheList
+from weft.api.chain import ChainStatus
 from weft.api.cluster import ClusterBody, ClusterCreated, ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointBody, EndpointInfo, EndpointList, EndpointRegisteredBody
 from weft.api.engine_nodes import RegistrationBody, RegistrationReply
@@ -377,6 +378,10 @@ class CoordinatorApi:
     def overview(self) -> Flow[OverviewPart]:
         """The summary that the dashboard shows."""
         return self._ask("show_overview", OverviewPart, None)
+
+    def chain(self) -> Flow[ChainStatus]:
+        """The members of the chain. Raises `ChainNotFound`."""
+        return self._ask("show_chain", ChainStatus, None)
 
     def caches(self) -> Flow[CacheList]:
         """Every cache."""

@@ -6,6 +6,7 @@ from typing import Any, Literal
 
 import weft.api.arrays
 import weft.api.caches
+import weft.api.chain
 import weft.api.cluster
 import weft.api.coordinators
 import weft.api.endpoints
@@ -203,6 +204,12 @@ class Operations:
         """A follower tells the writer its address, which clients then use after a failover. (POST /coordinators)"""
     def report_coordinator_engines(self, *, address: str, pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]], timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.coordinators.EnginesReply:
         """A follower reports the engines that are registered on its machine, so that the writer uses them too. (POST /coordinators/engines)"""
+    def show_chain(self, *, at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.chain.ChainStatus:
+        """The members of the chain with their heights, and how many more may fail. (GET /chain)"""
+    def poll_member(self, *, member: int, height: int, supports: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.chain.MemberState:
+        """A member checks that another one responds and has its blocks. (POST /chain/polls)"""
+    def complain_of_writer(self, *, term: int, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.chain.MemberState:
+        """Have this member vote to replace the writer, as `weft chain replace-writer` does. (POST /chain/complaints)"""
     def show_secret_status(self, *, at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.secret.SecretStatus:
         """The machines that hold the cluster's secret, and its last rotation. It contains no secret. (GET /secret)"""
     def report_keyring(self, *, node_id: str | None = ..., address: str = ..., key: str, actor: str = ..., from_environment: bool = ..., phase: weft.model.keyring.Phase | str, proof: str, signature: str = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.secret.KeyringTarget:
@@ -333,6 +340,9 @@ class AsyncOperations:
     async def rebuild_state(self, *, source: str = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.state.RebuildReport: ...
     async def announce_coordinator(self, *, address: str, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.coordinators.CoordinatorsReply: ...
     async def report_coordinator_engines(self, *, address: str, pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]], timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.coordinators.EnginesReply: ...
+    async def show_chain(self, *, at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.chain.ChainStatus: ...
+    async def poll_member(self, *, member: int, height: int, supports: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.chain.MemberState: ...
+    async def complain_of_writer(self, *, term: int, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.chain.MemberState: ...
     async def show_secret_status(self, *, at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.secret.SecretStatus: ...
     async def report_keyring(self, *, node_id: str | None = ..., address: str = ..., key: str, actor: str = ..., from_environment: bool = ..., phase: weft.model.keyring.Phase | str, proof: str, signature: str = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.secret.KeyringTarget: ...
     async def advance_rotation(self, *, rotation: weft.model.access.Rotation | Mapping[str, Any], sealed_secrets: Mapping[str, str] = ..., key: str, signature: str = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.secret.SecretStatus: ...

@@ -65,6 +65,11 @@ class MemoryJournal:
             del self._rows[:cut]
             self._first += cut
 
+    async def truncate(self, after: Position, digest: Digest) -> None:  # noqa: ARG002
+        """Delete every batch after a position."""
+        self._check_open()
+        del self._rows[after + 1 - self._first :]
+
     async def begin(self, after: Position, digest: Digest) -> None:  # noqa: ARG002
         """Make an empty journal start after a position. Applying the next batch checks its parent."""
         self._check_open()

@@ -132,6 +132,10 @@ class SqliteJournal:
         """Delete every batch before a position. The file keeps its size, and later batches reuse the space."""
         await self._run(lambda: self._trim(before))
 
+    async def truncate(self, after: Position, digest: Digest) -> None:
+        """Delete every batch after the one with this position and digest. Only for a chain, which has them all."""
+        await self._run(lambda: self._truncate(after, digest))
+
     async def begin(self, after: Position, digest: Digest) -> None:
         """Make an empty journal start after a position."""
         await self._run(lambda: self._begin(after, digest))
@@ -277,6 +281,16 @@ class SqliteJournal:
             connection.execute("INSERT INTO batches VALUES (0, x'', x'', zeroblob(4096))")
             connection.execute("DELETE FROM batches WHERE position = 0")
             connection.execute("UPDATE tail SET position = ?, digest = ?", (tail.position, tail.digest))
+
+    def _truncate(self, after: Position, digest: Digest) -> None:
+        try:
+            self._note.reset(Tail(after, digest))  # First, because the note must never be ahead of the file.
+        except OSError as error:
+            raise self._not_noted(error) from error
+        with self._failing("truncate"), self._connection as connection:
+            connection.execute("BEGIN IMMEDIATE")
+            connection.execute("DELETE FROM batches WHERE position > ?", (after,))
+            connection.execute("UPDATE tail SET position = ?, digest = ?", (after, digest))
 
     def _checkpoint(self) -> None:
         with self._failing("complete"):

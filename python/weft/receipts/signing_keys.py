@@ -42,6 +42,8 @@ class Domain(StrEnum):
     """One coordinator vouches for a receipt that its committee has not signed yet."""
     MACHINE = "machine"
     """A machine reports its keyring, or orders a rotation of the secret."""
+    CHAIN = "chain"
+    """A member of a chain submits commands, or vouches for its own checkpoint."""
 
 
 class SigningKey:

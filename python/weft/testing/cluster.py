@@ -13,6 +13,7 @@ import tempfile
 import weakref
 from collections.abc import Callable, Coroutine
 from pathlib import Path
+from string import ascii_lowercase
 from typing import Any, Final, TextIO, TypeVar
 
 from weft.coordinator.app import Limits
@@ -21,10 +22,12 @@ from weft.coordinator_client.coordinator_api import PATIENCE_S
 from weft.coordinator_client.coordinator_api import CoordinatorApi as Questions
 from weft.coordinator_client.flow import Flow, now, run_async
 from weft.coordinator_client.retry import perform
+from weft.journal.batch_verification import StoredBatch
 from weft.model.node import NodeStatus
 from weft.model.object import ObjectHash
 from weft.model.stripes import STRIPE_BYTES
 from weft.testing.balancer import Balancer
+from weft.testing.chain_machines import SimulatedChain
 from weft.testing.clock import ProcessClock
 from weft.testing.coordinator_machine import PLACE, SECRET, Host
 from weft.testing.journal_server import JournalServer
@@ -58,6 +61,7 @@ class Cluster:
         layered: Add data availability layers.
         on_chain: With `layered`, make a simulated chain the primary layer.
         paired: Add a second coordinator on the same log.
+        members: Run this many coordinators as a Byzantine fault tolerant chain, over a fake engine.
         out: A stream for the trace.
 
     >>> from contextlib import closing
@@ -80,6 +84,7 @@ class Cluster:
         layered: bool = False,
         on_chain: bool = False,
         paired: bool = False,
+        members: int = 0,
         out: TextIO | None = None,
     ) -> None:
         self.seed = seed
@@ -90,7 +95,7 @@ class Cluster:
         self.network = Network(self.loop, random.Random(f"network {seed}"), self.trace.note)
         self._directory: Path | None = None
         self._remove_directory: Callable[[], object] | None = None
-        if layered or paired:
+        if layered or paired or members:
             self._directory = Path(tempfile.mkdtemp(prefix="weft-sim-", dir=_SCRATCH))
             # Also when the cluster is never closed.
             self._remove_directory = weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
@@ -115,17 +120,18 @@ class Cluster:
                 self.trace.note,
                 seed=str(seed),
                 on_memory=on_memory,
-                limits=limits or (Limits(snapshot_events=_SNAPSHOT_EVENTS) if layered or paired else None),
+                limits=limits or (Limits(snapshot_events=_SNAPSHOT_EVENTS) if self._directory else None),
                 cloud=cloud,
                 place=place,
                 server=self.server,
                 places=self.places,
                 directory=self._directory / place if self._directory is not None else None,
             )
-            for place in ([f"{PLACE}-a", f"{PLACE}-b"] if paired else [PLACE])
+            for place in [f"{PLACE}-{letter}" for letter in ascii_lowercase[: members or 2 * paired]] or [PLACE]
         ]
+        self.chain = SimulatedChain(self.hosts, self.network, self._directory) if self._directory and members else None
         self.balancer = Balancer(self.hosts, self.loop)
-        if paired:
+        if len(self.hosts) > 1:
             self.network.route = self.balancer.route
         self.on_dropped: Callable[[ObjectHash], None] = lambda _object_hash: None
         """Called when a machine has deleted a copy because of the coordinator's plan."""
@@ -139,12 +145,18 @@ class Cluster:
         """The machine of the writing coordinator; if several believe they write, the one with the latest term."""
         return max(self.hosts, key=_term_of)
 
+    def rows(self) -> list[StoredBatch]:
+        """The committed batches."""
+        return self.hosts[0].rows() if self.chain is None else self.chain.rows()
+
     def start_hosts(self) -> None:
         """Start the coordinators and the servers they need."""
         if self.server is not None:
             self.server.start()
         if self.places is not None:
             self.places.start()
+        if self.chain is not None:
+            self.program("engines").spawn(self.chain.engines.run())
         for host in self.hosts:
             host.start()
 

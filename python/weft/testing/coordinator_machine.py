@@ -8,12 +8,13 @@ import io
 import json
 import random
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from weft.availability.archive import Archive
 from weft.coordinator.app import Coordinator, Limits
+from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import MemoryVault
 from weft.core.state import State
@@ -84,6 +85,8 @@ class Host:
         self.vault = MemoryVault()
         """The part of the disk with the committee's secrets. Every write is synced, as in the real one."""
         self._ready = False
+        self.open_chain: Callable[[Process, Log], Awaitable[ChainPorts]] | None = None
+        """Makes this a member of a chain."""
 
     @property
     def is_serving(self) -> bool:
@@ -162,11 +165,24 @@ class Host:
         self.lives += 1
         process = Process(self._loop, self.place, seed=f"{self._seed} {self.place} {self.lives}", clock=self.clock)
         self.process = process
+        if self.open_chain is not None:
+            process.spawn(self._live_as_member(process, self.open_chain), self.place)
+            return
         self.coordinator = process.context.run(self._compose, process)
         self.attend(self.coordinator)
         process.spawn(self._live(process, self.coordinator), self.place)
 
-    def _compose(self, process: Process) -> Coordinator:
+    async def _live_as_member(
+        self, process: Process, open_chain: Callable[[Process, Log], Awaitable[ChainPorts]]
+    ) -> None:
+        self.coordinator = coordinator = self._compose(process, await open_chain(process, self._log()))
+        self.attend(coordinator)
+        await self._live(process, coordinator)
+
+    def _log(self) -> Log:
+        return Log(_LogStream(self.errors, self.remarks), self.clock.now_ms)
+
+    def _compose(self, process: Process, chain: ChainPorts | None = None) -> Coordinator:
         shared = SharedDiskJournal(self._server, process) if self._server is not None else None
         journal = self._journal = shared or self._memory or DiskJournal(self.disk)
         more: dict[str, Any] = {}
@@ -177,6 +193,9 @@ class Host:
             if self._places is not None:
                 more |= {"layers": self._places.open(process, self._directory), "availability": POLICY}
                 self._archives, self._places.archives = self._places.archives, []
+        if chain is not None:
+            journal = chain.cached.journal
+            more |= {"chain": chain, "snapshots": chain.cache.snapshots, "machine_key": chain.key.public.hex()}
         if self.peers:
             http = SimulatedAnyHttp(self._network, process)
             more["committee"] = CommitteePorts([f"http://{peer}" for peer in self.peers], http, self.vault)
@@ -184,7 +203,7 @@ class Host:
             journal,
             self.clock,
             process,
-            Log(_LogStream(self.errors, self.remarks), self.clock.now_ms),
+            self._log(),
             secret=SECRET,
             name=f"{self.place}-{self.lives}",
             limits=self._limits,

@@ -26,6 +26,7 @@ from weft import config
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.up import earlier_cluster
 from weft.cli.up.background import LOG_FILE, RunningLog, stop_running
+from weft.cli.up.chain_member import become_member, refuse_other_chain
 from weft.cli.up.discovery import OtherClusters, announce, watch_for_copies
 from weft.cli.up.joining import (
     Flags,
@@ -47,6 +48,7 @@ from weft.cli.up.required_variables import check_existing_cluster, warn_of_unapp
 from weft.cli.up.restarting import check_coordinator, request_restart, serve_restarts
 from weft.cli.up.start_turn import await_turn
 from weft.cli.up.supervisor import Part, Supervisor
+from weft.config.chain import is_member
 from weft.config.used_journals import last_used_shared_journal
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import WeftError
@@ -139,9 +141,9 @@ def up(
         # The restart of a container repeats its command, which must not undo a removal.
         if invited is not None and not (foreground and is_here(directory, invited)):
             readmit(directory, invited, flags.name)
-        pid = running_pid(directory)
-        if pid is None:
+        if (pid := running_pid(directory)) is None:
             earlier_cluster.finish(directory)
+            become_member(directory, flags)
         elif (
             invited is None
             or is_here(directory, invited)
@@ -186,6 +188,7 @@ def _change_running(
     if not flags.has_only_invitation and (foreground or changes_settings(directory, structs.replace(flags, lend=None))):
         raise CommandFailed("weft is already up on this machine; run `weft down`, then `weft up` with new flags")
     warn_of_unapplied_journal(os.environ, pid)
+    refuse_other_chain(directory)
     if restart or (flags.lend is not None and changes_settings(directory, flags)):
         if restart and (config.read_machine(directory) or config.MachineSettings()).coordinator is None:
             check_coordinator(pid)
@@ -247,7 +250,9 @@ def down(forget: bool, force: bool) -> None:
         elif forget:
             click.echo("weft is down")
         elif settings is not None and settings.coordinator is None:
-            if last_used_shared_journal(directory):
+            if is_member(os.environ, directory):
+                click.echo("weft is down, including this member of the chain; `weft status` on another shows the rest")
+            elif last_used_shared_journal(directory):
                 click.echo(
                     "weft is down, including this machine's coordinator; the cluster continues if another one runs"
                 )

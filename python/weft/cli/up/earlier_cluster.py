@@ -24,6 +24,7 @@ _NAMES: Final = (
     "availability.sqlite",
     "branches",
     "celestia",
+    "chain",
     "committee",
     "coordinator.lock",
     "coordinators.json",

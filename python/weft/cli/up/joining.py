@@ -24,6 +24,7 @@ from weft.cli.up.lock import lock_pid
 from weft.cli.up.messages import answers
 from weft.cli.up.required_variables import check_required_variables
 from weft.client import connect as connect_to
+from weft.config.chain import is_member
 from weft.config.used_journals import last_used_shared_journal
 from weft.dataplane.encryption import requires_encryption
 from weft.dataplane.network_interfaces import link_local_addresses
@@ -128,6 +129,8 @@ def is_here(directory: Path, invited: config.Invitation) -> bool:
         return False
     if settings.coordinator is not None:
         return settings.coordinator == invited.url
+    if is_member(os.environ, directory):
+        return True
     if last_used_shared_journal(directory) and (_shares_journal() or lock_pid(directory) is not None):
         return True  # It is one of several coordinators, and stays one.
     address = urlsplit(invited.url)
@@ -148,6 +151,8 @@ def changes_settings(directory: Path, flags: Flags) -> bool:
 
 def has_own_log(directory: Path) -> bool:
     """Whether this machine's coordinator is the only one that writes its log."""
+    if is_member(os.environ, directory):
+        return False
     return (directory / _JOURNAL).exists() and not _shares_journal() and not config.text_of(os.environ, "WEFT_PEERS")
 
 
@@ -272,7 +277,7 @@ def _choose_encryption(
 
 def _begins_log(directory: Path) -> bool:
     """Whether the coordinator has no log yet. One in a database may be that of a running cluster."""
-    return not _has_used_secret(directory) and not _shares_journal()
+    return not (_has_used_secret(directory) or _shares_journal() or is_member(os.environ, directory))
 
 
 def _has_used_secret(directory: Path) -> bool:

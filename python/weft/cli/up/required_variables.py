@@ -13,6 +13,7 @@ import click
 
 from weft import config
 from weft.cli.failure import CommandFailed
+from weft.config.chain import is_member
 from weft.config.used_journals import last_used_shared_journal
 from weft.model.journal_address import JournalKind, parse_journal
 
@@ -22,7 +23,7 @@ def check_required_variables(env: Mapping[str, str], directory: Path) -> None:
     missing = []
     if config.find_secret(env, directory) is None:
         missing.append("WEFT_SECRET")
-    if not config.text_of(env, "WEFT_JOURNAL") and last_used_shared_journal(directory):
+    if not (config.text_of(env, "WEFT_JOURNAL") or is_member(env, directory)) and last_used_shared_journal(directory):
         missing.append("WEFT_JOURNAL")
     if missing:
         raise CommandFailed(
@@ -44,6 +45,8 @@ def check_existing_cluster(env: Mapping[str, str], directory: Path, flag: str, *
     if settings.coordinator is not None or is_service or config.read_layer_settings(env).primary is not None:
         return
     check_required_variables(env, directory)
+    if is_member(env, directory):
+        return
     place = parse_journal(config.text_of(env, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
     trace = f"{place.kind}-{place.name}.tail" if place.is_shared else "journal.sqlite"
     if place.kind is not JournalKind.MEMORY and not (directory / trace).exists():

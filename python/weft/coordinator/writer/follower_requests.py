@@ -12,6 +12,7 @@ from weft.serve import Call, Handler
 
 FROM_STATE: Final = frozenset(
     {
+        "complain_of_writer",
         "get_range",
         "list_endpoints",
         "list_names",
@@ -20,6 +21,8 @@ FROM_STATE: Final = frozenset(
         "list_regions",
         "list_storage_nodes",
         "place_key",
+        "poll_member",
+        "show_chain",
         "show_cluster",
         "show_committee",
         "show_endpoint",
@@ -42,6 +45,9 @@ FROM_STATE: Final = frozenset(
 )
 """The operations that every coordinator answers, each from its own state and with that state's position."""
 
+OF_ANY_MEMBER: Final = frozenset({"configure_scheduler", "register_object", "register_storage_node"})
+"""The writes that every member of a chain accepts, because they need no heartbeats."""
+
 WITHOUT_LOG: Final = frozenset({"place_job", "renew_job"})
 """The operations that change only the writer's memory. After another coordinator has begun a term, the log refuses
 commands of the old writer, but not these. So its lease must hold.
@@ -50,11 +56,11 @@ Heartbeats are not among them: when the journal is out for every coordinator, no
 """
 
 
-def answer_from_state(handlers: Mapping[str, Handler], writer: Writer) -> dict[str, Handler]:
-    """Wrap the handlers so that a follower refuses all operations except those in `FROM_STATE`."""
+def answer_from_state(handlers: Mapping[str, Handler], writer: Writer, *, in_chain: bool = False) -> dict[str, Handler]:
+    """Wrap the handlers so that a follower refuses all operations except those in `FROM_STATE` and `OF_ANY_MEMBER`."""
     return {
         operation: handler
-        if operation in FROM_STATE
+        if operation in FROM_STATE or (in_chain and operation in OF_ANY_MEMBER)
         else _if_leader(handler, writer, needs_lease=operation in WITHOUT_LOG)
         for operation, handler in handlers.items()
     }

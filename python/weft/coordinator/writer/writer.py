@@ -24,6 +24,7 @@ from typing import Final, Protocol
 from weft.coordinator.writer.deciding import BatchDecider, Drafted, Pending
 from weft.coordinator.writer.group_commit import GroupCommit
 from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, spell_cause
+from weft.core.command_fields import GENERATION_SEEN_MAX
 from weft.core.replay import follow
 from weft.core.snapshot import Answered
 from weft.core.state import Draft, State
@@ -57,8 +58,6 @@ APPEND_ATTEMPTS_MAX: Final = 4
 coincidence."""
 REPLAY_BATCHES_MAX: Final = 1_024
 """Batches read at once during a replay, to bound its memory."""
-GENERATION_SEEN_MAX: Final = 2**53 - 2**48
-"""A higher generation in a node's report is ignored: it would leave no room in the 53 bits of a JSON number."""
 
 Listener = Callable[[Draft, list[Event]], None]
 
@@ -292,7 +291,7 @@ class Writer:
     async def _submit(self, command: Command, cause: Cause, spelled: str) -> CommandResult:
         if self._closing:
             raise Unavailable("the coordinator is stopping; try again", reason="stopping")
-        if not self.is_leader:
+        if not self._takes(command):
             raise self.refusal()
         if cause.named:
             if (answer := self._repeats.find(spelled)) is not None:
@@ -310,6 +309,9 @@ class Writer:
         self._in_flight[spelled] = future
         future.add_done_callback(lambda answered: self._on_answered(spelled, answered))
         return await asyncio.shield(future)
+
+    def _takes(self, command: Command) -> bool:  # noqa: ARG002 - a member of a chain takes some as a follower.
+        return self.is_leader
 
     async def run(self) -> None:
         """Write batches until `close` is called and the queue is empty."""

@@ -3,7 +3,7 @@
     WeftError
     ├── Rejected                     the caller asked for something impossible
     │   ├── NotFound                 ClusterNotFound · NodeNotFound · EndpointNotFound · RegionNotFound
-    │   │                            CacheNotFound
+    │   │                            CacheNotFound · ChainNotFound
     │   │                            AttachmentNotFound · RouteNotFound · PlacementNotFound · NoSuitableNode
     │   │                            ModelNotAvailable · ObjectNotFound · CommitteeNotFound · ReceiptNotFound
     │   ├── Conflict                 ClusterExists · NodeExists · IncarnationRetired · RegionExists · RegionNotReady

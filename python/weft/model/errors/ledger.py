@@ -1,6 +1,6 @@
 """Errors of journals and DA layers."""
 
-from weft.model.errors.tree import Conflict, Failed, Invalid
+from weft.model.errors.tree import Conflict, Failed, Invalid, NotFound
 
 
 class JournalFailed(Failed, code="journal_failed"):
@@ -104,3 +104,7 @@ class PendingFailed(LayerFailed, code="DA_PENDING_FAILED"):
 
 class BadHex(Invalid, code="BAD_HEX"):
     """A field is not hexadecimal, or has the wrong length. Facts: field."""
+
+
+class ChainNotFound(NotFound, code="CHAIN_NOT_FOUND"):
+    """The coordinator is not a member of a chain."""

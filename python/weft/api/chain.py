@@ -1,0 +1,84 @@
+"""The routes of a chain's members. Without a chain they answer 404."""
+
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from weft.api.fields import Count
+from weft.api.route import Route
+from weft.model import errors
+
+MemberRole: TypeAlias = Literal["writer", "follower", "catching up", "disconnected", "offline"]
+
+
+class MemberInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """A member, with the fingerprint of its key. One is `disconnected` while its consensus engine reaches no other."""
+
+    address: str
+    key: str
+    role: MemberRole
+    height: int | None
+
+
+class ChainStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The members as one of them sees them. Writes fail while `failures_left` is negative."""
+
+    chain_id: str
+    term: int
+    members: list[MemberInfo]
+    failures_left: int
+
+
+class ChainPoll(msgspec.Struct, frozen=True, kw_only=True):
+    """A member waits for another to reach `height`. It `supports` the writer that was elected for this term."""
+
+    member: Count
+    height: Count
+    supports: Count | None = None
+
+
+class MemberState(msgspec.Struct, frozen=True, kw_only=True):
+    """What a member says of itself. `peer_count` are the connections of its consensus engine."""
+
+    chain_id: str
+    member: int
+    height: int
+    peer_count: int
+    is_writing: bool
+
+
+class ComplaintBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The term whose writer is to be replaced. A complaint of an earlier writer changes nothing."""
+
+    term: Count
+
+
+CHAIN: Final[tuple[Route, ...]] = (
+    Route(
+        operation="show_chain",
+        method="GET",
+        path="/chain",
+        summary="The members of the chain with their heights, and how many more may fail.",
+        reply=ChainStatus,
+        errors=(errors.ChainNotFound,),
+    ),
+    Route(
+        operation="poll_member",
+        method="POST",
+        path="/chain/polls",
+        summary="A member checks that another one responds and has its blocks.",
+        body=ChainPoll,
+        reply=MemberState,
+        errors=(errors.ChainNotFound,),
+        always_has_room=True,
+    ),
+    Route(
+        operation="complain_of_writer",
+        method="POST",
+        path="/chain/complaints",
+        summary="Have this member vote to replace the writer, as `weft chain replace-writer` does.",
+        body=ComplaintBody,
+        reply=MemberState,
+        errors=(errors.ChainNotFound,),
+    ),
+)

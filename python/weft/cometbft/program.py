@@ -1,0 +1,33 @@
+"""Finds the `cometbft` program, and checks its version."""
+
+import re
+import shutil
+import subprocess
+from typing import Final
+
+from weft.model.errors import Misconfigured
+
+PINNED: Final = "v0.38.27"
+"""Not `latest`, which is an older release of another series."""
+INSTALL: Final = f"CGO_ENABLED=0 go install github.com/cometbft/cometbft/cmd/cometbft@{PINNED}"
+_PATCH_MIN: Final = 26
+"""What the pinned release reports. Another minor version may need a new chain."""
+_VERSION_S: Final = 20.0
+
+
+def find_program() -> str:
+    """The path of a usable `cometbft`. Raises `Misconfigured` with the command that installs it."""
+    remedy = f"install it with `{INSTALL}`, and add ~/go/bin to PATH"
+    if (path := shutil.which("cometbft")) is None:
+        raise Misconfigured(f"a chain needs the program cometbft, which is not on the PATH; {remedy}", variable="PATH")
+    try:
+        done = subprocess.run([path, "version"], capture_output=True, timeout=_VERSION_S, env={}, check=False)  # noqa: S603
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Misconfigured(f"cannot run {path}: {error}; {remedy}", variable="PATH") from error
+    version = done.stdout.decode(errors="replace").strip()
+    if (found := re.match(r"v?0\.38\.([0-9]+)", version)) is None or int(found[1]) < _PATCH_MIN:
+        raise Misconfigured(
+            f"{path} reports version {version[:40]!r}, and a chain needs 0.38.{_PATCH_MIN} or a later 0.38; {remedy}",
+            variable="PATH",
+        )
+    return path

@@ -1,0 +1,131 @@
+"""Assembles a member around its writer, and answers the chain's routes. It takes the place of `LeaderElection`."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from weft.api.chain import ChainStatus, MemberInfo, MemberRole, MemberState
+from weft.coordinator.chain.application import ChainApplication
+from weft.coordinator.chain.writer import ChainPorts, ChainWriter
+from weft.coordinator.chain.writer_watch import WriterWatch
+from weft.model.access import fingerprint
+from weft.runtime.interfaces import Clock
+from weft.telemetry import Log, Metrics
+
+_BEHIND_MAX: Final = 2
+"""Blocks that a healthy member may lack while it is asked."""
+
+
+class Member:
+    """Runs the engine and the polls."""
+
+    def __init__(
+        self,
+        ports: ChainPorts,
+        writer: ChainWriter,
+        clock: Clock,
+        log: Log,
+        metrics: Metrics,
+        *,
+        token: Callable[[], str],
+        on_begun: Callable[[], None],
+        on_followed: Callable[[], None],
+        lease_ms: int,
+    ) -> None:
+        """`on_begun` is called when this member has become the writer, `on_followed` periodically while it follows."""
+        self.application = ChainApplication(ports.chain, writer, ports.cached.journal, ports.cache, clock, log, metrics)
+        self.watch = WriterWatch(ports, writer, clock, token, lease_ms)
+        self._ports, self._writer, self._log = ports, writer, log
+        self._on_begun, self._on_followed = on_begun, on_followed
+        self._was_writer = False
+        self._engine: asyncio.Task[None] | None = None
+        writer.on_block, writer.await_writer = self._on_block, self._await_writer
+        writer.lease_with(self.watch.lease_holds)
+        metrics.gauge("weft_term", "The latest term that this coordinator has seen in the log.", self._term)
+        metrics.gauge("weft_reigns", "Whether this coordinator is the writer.", lambda: float(writer.is_leader))
+
+    @property
+    def sees_writer(self) -> bool:
+        """Whether the writer responds."""
+        return self.watch.sees_writer
+
+    async def start(self) -> None:
+        """The cache is loaded already, and the engine starts only when everything listens to the writer."""
+        self._log.info("member of a chain", chain=self._ports.chain.chain_id, height=self._writer.height)
+
+    async def run(self) -> None:
+        """Poll until cancelled. The engine runs on until `leave`. Raises if it fails."""
+        self._on_followed()
+        self._engine = asyncio.create_task(self._ports.engine.run(self.application), name="engine")
+        while not self._engine.done():
+            if not self._writer.is_leader:
+                self._on_followed()
+            await self.watch.check()
+        self._engine.result()
+
+    async def leave(self) -> None:
+        """Stop the engine, after the writer's last request."""
+        if self._engine is not None:
+            self._engine.cancel()
+            await asyncio.wait({self._engine})
+        await self.watch.close()
+
+    def find_trouble(self) -> str | None:
+        """Why this writer cannot write; None if it can, and for a follower."""
+        chain, writer = self._ports.chain, self._writer
+        is_cut_off = self._ports.engine.peer_count == 0 and writer.is_waiting
+        if writer.is_leader and (self.watch.is_stuck or is_cut_off or not writer.holds_lease):
+            return f"writes fail because fewer than {chain.quorum} of the chain's {len(chain.members)} members work"
+        return None
+
+    async def describe(self) -> ChainStatus:
+        """Ask all members for their state now."""
+        chain, own = self._ports.chain, self.watch.state()
+
+        async def ask(index: int) -> MemberState | None:
+            return own if index == own.member else await self.watch.ask(index, own.height)
+
+        states = await asyncio.gather(*map(ask, range(len(chain.members))))
+        # A faulty member may report any height.
+        heights = sorted((state.height for state in states if state is not None), reverse=True)
+        reached = max(own.height, heights[min(chain.faults_max, len(heights) - 1)])
+        members = [
+            MemberInfo(
+                address=member.address,
+                key=fingerprint(member.key),
+                role=_role(state, reached),
+                height=None if state is None else state.height,
+            )
+            for member, state in zip(chain.members, states, strict=True)
+        ]
+        working = sum(member.role in ("writer", "follower") for member in members)
+        return ChainStatus(
+            chain_id=chain.chain_id, term=int(self._term()), members=members, failures_left=working - chain.quorum
+        )
+
+    def _on_block(self) -> None:
+        self.watch.on_block()
+        was_writer, self._was_writer = self._was_writer, self._writer.is_leader
+        if self._was_writer and not was_writer:
+            self._log.info("term begun", term=self._writer.term)
+            self._on_begun()
+        elif was_writer and not self._was_writer:
+            self._on_followed()
+
+    async def _await_writer(self) -> None:
+        if self.watch.sees_writer:
+            await self.watch.poll_writer()
+
+    def _term(self) -> float:
+        ledger = self._writer.state.ledger
+        return 0.0 if ledger is None else float(ledger.term)
+
+
+def _role(state: MemberState | None, height: int) -> MemberRole:
+    if state is None:
+        return "offline"
+    if state.peer_count == 0:
+        return "disconnected"
+    if state.height < height - _BEHIND_MAX:
+        return "catching up"
+    return "writer" if state.is_writing else "follower"

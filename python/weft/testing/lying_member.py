@@ -1,0 +1,146 @@
+"""A malicious member of a chain. `python -m weft.testing.lying_member FILE FLAGS...` runs it as a coordinator.
+
+While FILE contains the name of a `Lie`, the member proposes such blocks, and votes for whatever others propose.
+"""
+
+import sys
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from weft.cometbft.engine import CometEngine
+from weft.cometbft.interface import Application, Engine
+from weft.coordinator import __main__ as coordinator
+from weft.coordinator.chain import directory
+from weft.coordinator.chain.application import ChainApplication
+from weft.coordinator.chain.blocks import Head
+from weft.coordinator.chain.requests import Request, Submitted, open_request, sign_request
+from weft.model.batch import Batch, Entry
+from weft.model.commands import RegisterObject
+from weft.model.digest_encoding import canonical_bytes
+from weft.model.events import ObjectRegistered
+from weft.model.object import ObjectHash
+
+FORGED: Final = ObjectHash("forged")
+"""The object that a lie registers."""
+FORGED_BYTES: Final = 666
+"""Its size, and the size that an altered event gets."""
+
+
+class Lie(StrEnum):
+    """What is wrong with a proposal."""
+
+    INVENT_EVENT = "invent-event"
+    ALTER_EVENT = "alter-event"
+    FORGE_REQUEST = "forge-request"
+    REPEAT_REQUEST = "repeat-request"
+    OMIT_REQUESTS = "omit-requests"
+    CLOCK_AHEAD = "clock-ahead"
+
+
+class LyingEngine:
+    """An engine whose application lies while `lie` returns one."""
+
+    def __init__(self, engine: Engine, lie: Callable[[], Lie | None]) -> None:
+        self._engine, self._lie = engine, lie
+        self.broadcast = engine.broadcast
+
+    @property
+    def peer_count(self) -> int:
+        """As `Engine.peer_count`."""
+        return self._engine.peer_count
+
+    async def run(self, application: Application) -> None:
+        """As `Engine.run`."""
+        assert isinstance(application, ChainApplication)
+        await self._engine.run(_Liar(application, self._lie))
+
+
+class _Liar:
+    def __init__(self, honest: ChainApplication, lie: Callable[[], Lie | None]) -> None:
+        self._honest, self._lie = honest, lie
+        self._committed: Sequence[bytes] = ()
+        self.resume, self.admit, self.keep = honest.resume, honest.admit, honest.keep
+
+    @property
+    def height(self) -> int:
+        return self._honest.height
+
+    def propose(self, waiting: Sequence[bytes]) -> Sequence[bytes]:
+        block = self._honest.propose(waiting)
+        if (lie := self._lie()) is None or not block:
+            return block
+        self._honest._log.warning("proposing a false block", lie=lie)
+        head, transactions = msgspec.msgpack.decode(block[0], type=Head), list(block[1:])
+        match lie:
+            case Lie.INVENT_EVENT | Lie.ALTER_EVENT:
+                return [canonical_bytes(replace(head, batch=_falsify(head.batch, lie))), *transactions]
+            case Lie.FORGE_REQUEST:
+                return self._decide_trustingly([self._forge()], head.marks.at_ms)
+            case Lie.REPEAT_REQUEST:
+                return self._decide_trustingly(self._committed or transactions * 2, head.marks.at_ms)
+            case Lie.CLOCK_AHEAD:
+                return self._decide_trustingly(transactions, head.marks.at_ms + 3_600_000)
+            case Lie.OMIT_REQUESTS:
+                return []
+
+    def accepts(self, block: Sequence[bytes]) -> bool:
+        return self._lie() is not None or self._honest.accepts(block)
+
+    async def commit(self, block: Sequence[bytes]) -> None:
+        self._committed = block[1:] or self._committed
+        await self._honest.commit(block)
+
+    def _decide_trustingly(self, transactions: Sequence[bytes], at_ms: int) -> list[bytes]:
+        """A block whose events do follow from its requests."""
+        requests = [msgspec.msgpack.decode(transaction[64:], type=Request) for transaction in transactions]
+        return [self._honest._decide(requests, at_ms).head, *transactions]
+
+    def _forge(self) -> bytes:
+        """A request in the next member's name, signed with this member's key."""
+        writer, chain = self._honest._writer, self._honest._chain
+        victim = (writer.member + 1) % len(chain.members)
+        command = RegisterObject(object_hash=FORGED, size_bytes=FORGED_BYTES, replicas_wanted=1)
+        request = Request(
+            chain=chain.chain_id,
+            member=victim,
+            number=writer.marks.members[victim].number + 1,
+            reign=writer.marks.reign,
+            process="forged",
+            commands=(Submitted("forged", False, None, canonical_bytes(command)),),
+        )
+        transaction = sign_request(request, writer._ports.key)
+        assert open_request(transaction, chain) is None
+        return transaction
+
+
+def _falsify(body: bytes, lie: Lie) -> bytes:
+    if not body:
+        return body
+    batch = msgspec.msgpack.decode(body, type=Batch)
+    *earlier, last = batch.entries
+    if lie is Lie.ALTER_EVENT and isinstance(last.event, ObjectRegistered):
+        entries = (*earlier, replace(last, event=replace(last.event, size_bytes=FORGED_BYTES)))
+    else:
+        invented = ObjectRegistered(object_hash=FORGED, size_bytes=FORGED_BYTES, replicas_wanted=1, at_ms=batch.at_ms)
+        entries = (*batch.entries, Entry(sequence=last.sequence + 1, cause="forged", event=invented))
+    return canonical_bytes(replace(batch, entries=entries))
+
+
+def main(path: Path, flags: list[str]) -> int:
+    """Run a coordinator whose engine lies as the file says."""
+
+    def lie() -> Lie | None:
+        name = path.read_text().strip() if path.exists() else ""
+        return Lie(name) if name else None
+
+    setattr(directory, "CometEngine", lambda *arguments: LyingEngine(CometEngine(*arguments), lie))  # noqa: B010
+    return coordinator.main(flags)
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1]), sys.argv[2:]))

@@ -1,0 +1,1 @@
+"""Byzantine fault tolerant coordinators, with the real consensus engine."""
