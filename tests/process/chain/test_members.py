@@ -4,7 +4,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import sqlite3
 import stat
 from contextlib import closing
@@ -12,6 +11,7 @@ from contextlib import closing
 import pytest
 
 from harness.chain import DEADLINE_S, RealChain
+from harness.ports import free_port
 from harness.processes import ROOT
 from harness.waiting import wait_until
 from tests.process.chain.conftest import register, sizes, weft
@@ -161,16 +161,17 @@ def test_engine_is_private(chain, tmp_path):
     # An engine with the right genesis file, and a key that is not a member's.
     stranger = tmp_path / "stranger"
     shutil.copytree(home / "config", stranger / "config")
-    with closing(socket.create_server(("127.0.0.1", 0))) as probe:
-        port = probe.getsockname()[1]
+    genesis = stranger / "config/genesis.json"
+    genesis.write_text(
+        json.dumps(json.loads(genesis.read_text()) | {"app_hash": ""})
+    )  # That of the application "noop".
     for name in ("node_key.json", "priv_validator_key.json"):
         (stranger / "config" / name).unlink()
-    flags = ("--proxy_app", "noop", "--p2p.laddr", f"tcp://127.0.0.1:{port}", "--log_level", "info")
+    flags = ("--proxy_app", "noop", "--p2p.laddr", f"tcp://127.0.0.1:{free_port()}", "--log_level", "info")
     with chain.engine(stranger, *flags) as engine:
         wait_until(
-            lambda: engine.log.count("Stopping peer for error") >= 3,
+            lambda: engine.log.count("Reconnecting to peer") >= 6,
             deadline_s=DEADLINE_S,
             describe_failure=lambda: engine.log,
         )
-        assert "finalizing commit" not in engine.log
-    assert chain.members[1].ask("/chain/polls", {"member": 0, "height": 0}).json()["peer_count"] == 3
+        assert "wrong Block.Header.AppHash" not in engine.log, "it has received a block"

@@ -1,0 +1,103 @@
+"""Random commands of every type. Most refer to things that exist, and some have a hostile value."""
+
+import enum
+import random
+import typing
+from types import UnionType
+
+import msgspec
+
+from weft.model import commands
+from weft.model.ids import AttachmentId, Incarnation, NodeId, RegionId, RegionName
+from weft.model.object import GONE_REASONS, ObjectHash
+from weft.model.range import RangeId
+from weft.model.stripes import STRIPE_BYTES
+
+KINDS = typing.get_args(commands.Command)
+_OFTEN = (
+    commands.AdmitBeat,
+    commands.RegisterNode,
+    commands.PlanRegion,
+    commands.ConfirmRegion,
+    commands.OpenAttachment,
+)
+_RARELY = (commands.DestroyCluster, commands.RemoveNode, commands.BanMachine, commands.DrainNode, commands.GiveUpNode)
+_WEIGHTS = [
+    4 if kind in _OFTEN else 0.05 if kind is commands.DestroyCluster else 0.3 if kind in _RARELY else 1
+    for kind in KINDS
+]
+_HOSTILE = {
+    int: (-1, 0, 2**16, 2**31, 2**53 - 1, 2**53, 2**63, 2**64 - 1, -(2**63)),
+    float: (-1.0, 0.0, 1e9, 1e308, float("inf"), float("nan")),
+    str: ("", ".", "..", "/", " ", "a\n", "\0", "ü\u202e", "~", "{0}%s", "A" * 64, "x" * 257, "x" * 5_000),
+    bytes: (b"", b"\0", bytes(31), bytes(5_000)),
+}
+
+
+class CommandFuzzer:
+    """`hostility` is the chance that a value is hostile."""
+
+    def __init__(self, seed, hostility=0.03):
+        self.chance, self._hostility = random.Random(seed), hostility
+
+    def command(self, state):
+        self._state = state
+        self._region = self._pick([region for _, region in sorted(state.regions.items())], None)
+        self._node = self._pick([node for _, node in sorted(state.nodes.items())], None)
+        return self._value(self.chance.choices(KINDS, _WEIGHTS)[0], "")
+
+    def _pick(self, known, otherwise):
+        return self.chance.choice(known) if known and self.chance.random() < 0.85 else otherwise
+
+    def _value(self, hint, name):
+        chance, origin, parts = self.chance, typing.get_origin(hint), typing.get_args(hint)
+        if origin is typing.Annotated:
+            return self._value(parts[0], name)
+        if origin in (typing.Union, UnionType):
+            return self._value(chance.choice(parts), name)
+        if origin is dict:
+            return {self._value(parts[0], name): self._value(parts[1], name) for _ in range(chance.randrange(3))}
+        if origin is frozenset or (origin is tuple and parts[-1] is ...):
+            return origin(self._value(parts[0], name) for _ in range(chance.randrange(3)))
+        if origin is tuple:
+            return tuple(self._value(part, name) for part in parts)
+        if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
+            return hint(**{one.name: self._value(one.type, one.name) for one in _fields(hint)})
+        if isinstance(hint, type) and issubclass(hint, enum.Enum):
+            return chance.choice(list(hint))
+        plain = getattr(hint, "__supertype__", hint)
+        if plain in _HOSTILE and chance.random() < self._hostility:
+            return chance.choice(_HOSTILE[plain])
+        return self._usual(hint, plain, name)
+
+    def _usual(self, hint, plain, name):
+        chance, state, region, node = self.chance, self._state, self._region, self._node
+        number = chance.randrange(12)
+        known = {
+            NodeId: lambda: node.node_id if node and chance.random() < 0.7 else f"n{number}",
+            Incarnation: lambda: node.incarnation if node and node.incarnation and number else 1 + chance.randrange(99),
+            RegionId: lambda: region.region_id if region else "r" + "0" * 16,
+            RegionName: lambda: region.name if region and chance.random() < 0.7 else f"r{number}",
+            AttachmentId: lambda: self._pick(region.attachment_ids if region else (), "a" + "0" * 16),
+            ObjectHash: lambda: f"{number:064x}",
+            RangeId: lambda: self._pick(sorted(state.ranges.keys()), "r-1-1"),
+        }
+        if hint in known:
+            return known[hint]()
+        if plain is int:
+            sizes = {"size_bytes": STRIPE_BYTES * (1 + number), "lend_bytes": STRIPE_BYTES * 50 * number}
+            return sizes.get(name, chance.randrange(3) + (name not in ("index", "indices", "above")))
+        if plain is str:
+            return {"key": f"{number:064x}", "gone": chance.choice(GONE_REASONS)}.get(name, f"t{number % 4}")
+        if plain is bytes:
+            return bytes([number]) * (16 if name in ("gid", "log_id") else 32)
+        return {bool: chance.random() < 0.3, float: chance.random(), msgspec.UnsetType: msgspec.UNSET}.get(plain)
+
+
+_FIELDS = {}
+
+
+def _fields(kind):
+    if kind not in _FIELDS:
+        _FIELDS[kind] = msgspec.structs.fields(kind)
+    return _FIELDS[kind]

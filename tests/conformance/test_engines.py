@@ -1,0 +1,157 @@
+"""What a member relies on holds for CometBFT, and for the fake engine of the simulator."""
+
+import asyncio
+import io
+import shutil
+
+import pytest
+from msgspec.structs import replace
+
+from harness.chain import engine_path
+from harness.ports import free_port
+from weft.cometbft.engine import CometEngine
+from weft.cometbft.home import write_home
+from weft.telemetry import Log
+from weft.testing.chain_machines import member_key, new_chain
+from weft.testing.fake_engine import FakeEngine, FakeNetwork
+
+pytestmark = [pytest.mark.process, pytest.mark.parametrize("kind", ["fake", "real"])]
+
+
+class Recorder:
+    """An application whose blocks are "head" and the transactions. One that `lies` adds "lie", and accepts that."""
+
+    def __init__(self):
+        self.blocks, self.asked, self.lies, self.proposed = [], set(), False, 0
+
+    @property
+    def height(self):
+        return len(self.blocks)
+
+    @property
+    def committed(self):
+        return [one for block in self.blocks for one in block if one != b"head"]
+
+    def resume(self):
+        return self.height
+
+    def admit(self, transaction):
+        return not transaction.startswith(b"bad") and transaction not in self.committed
+
+    def keep(self, transaction):
+        return not transaction.startswith(b"stale") and self.admit(transaction)
+
+    def propose(self, waiting):
+        self.proposed += 1
+        return [b"head", *(one for one in waiting if not one.startswith(b"stale")), *[b"lie"] * self.lies]
+
+    def accepts(self, block):
+        self.asked.add(self.height + 1)
+        return self.lies or b"lie" not in block
+
+    async def commit(self, block):
+        self.blocks.append(list(block))
+
+
+class Members:
+    def __init__(self, kind, folder):
+        self.applications, self.engines, self.tasks = [Recorder() for _ in range(4)], {}, {}
+        self._folder, self._kind = folder, kind
+        chain = new_chain([f"http://127.0.0.1:{number}" for number in range(1, 5)])
+        self._chain = replace(chain, members=tuple(replace(one, engine_port=free_port()) for one in chain.members))
+        self._program = shutil.which("cometbft", path=engine_path()) if kind == "real" else None
+        self._network = FakeNetwork(4)
+
+    async def __aenter__(self):
+        self.tasks["rounds"] = asyncio.create_task(self._network.run())
+        for number in range(4):
+            self.start(number)
+        await until(lambda: all(engine.peer_count == 3 for engine in self.engines.values()))
+        return self
+
+    async def __aexit__(self, *_):
+        for name in list(self.tasks):
+            await self.stop(name)
+
+    def start(self, number):
+        home, own = self._folder / str(number), self._chain.members[number]
+        if self._kind == "real":
+            write_home(home, self._chain, own, member_key(number))
+            self.engines[number] = CometEngine(self._program, home, self._chain, own, Log(io.StringIO(), int))
+        else:
+            self.engines[number] = FakeEngine(self._network, number)
+        self.tasks[number] = asyncio.create_task(self.engines[number].run(self.applications[number]))
+
+    async def stop(self, name):
+        (task := self.tasks.pop(name)).cancel()
+        await asyncio.wait({task})
+        assert task.cancelled()
+
+    def wipe(self, number):
+        shutil.rmtree(self._folder / str(number), ignore_errors=True)
+        self._network.stored[number], self.applications[number] = 0, Recorder()
+
+    async def write(self, transaction, among=range(4)):
+        assert await self.engines[0].broadcast(transaction)
+        await until(lambda: all(transaction in self.applications[number].committed for number in among))
+
+    async def agreed(self):
+        await until(lambda: len({one.height for one in self.applications}) == 1)
+        assert all(one.blocks == self.applications[0].blocks for one in self.applications)
+        return self.applications[0].committed
+
+
+async def until(condition):
+    async with asyncio.timeout(90):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+async def test_members_commit_the_same_blocks_and_then_rest(kind, tmp_path):
+    async with Members(kind, tmp_path) as members:
+        assert not await members.engines[0].broadcast(b"bad")
+        assert await members.engines[0].broadcast(b"stale")
+        assert not await members.engines[0].broadcast(b"stale") or members.applications[0].height
+        for number in range(8):
+            await members.write(b"%d" % number)
+        assert await members.agreed() == [b"%d" % number for number in range(8)]
+        assert all(one.proposed for one in members.applications), "the proposer rotates"
+        height = members.applications[0].height
+        await asyncio.sleep(1.5)
+        assert members.applications[0].height <= height + 1, "no transaction waits, so no further block is made"
+
+
+async def test_a_block_needs_three_of_four_votes(kind, tmp_path):
+    async with Members(kind, tmp_path) as members:
+        for liars in (2, 3):
+            for application in members.applications[-liars:]:
+                application.lies = True
+            for number in range(5):
+                await members.write(b"%d with %d" % (number, liars))
+            assert (b"lie" in await members.agreed()) == (liars == 3)
+
+
+async def test_two_members_wait_for_a_third(kind, tmp_path):
+    async with Members(kind, tmp_path) as members:
+        await members.stop(3)
+        await members.write(b"three run", among=range(3))
+        await members.stop(2)
+        waiting = asyncio.create_task(members.write(b"two run", among=range(3)))
+        assert not (await asyncio.wait({waiting}, timeout=2))[0]
+        assert b"two run" not in members.applications[0].committed
+        members.start(2)
+        await waiting
+
+
+async def test_a_member_catches_up_without_being_asked(kind, tmp_path):
+    async with Members(kind, tmp_path) as members:
+        for number in range(6):
+            await members.write(b"%d" % number)
+        await members.stop(2)
+        del members.applications[2].blocks[2:]  # As after a checkpoint that was not synced.
+        members.start(2)
+        await members.stop(3)
+        members.wipe(3)
+        members.start(3)
+        assert await members.agreed() == [b"%d" % number for number in range(6)]
+        assert not members.applications[3].asked & {1, 2, 3}
