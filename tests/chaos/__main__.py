@@ -10,6 +10,7 @@ from harness.interrupts import ended_by_signals
 from harness.unavailable import Unavailable
 from tests.chaos.array import ArrayWriters
 from tests.chaos.cache import CacheUsers
+from tests.chaos.chain import Chain
 from tests.chaos.driver import run
 from tests.chaos.ledger import Ledger
 from tests.chaos.outage import Outage
@@ -25,6 +26,7 @@ WORKLOADS = {
     "array": ArrayWriters,
     "outage": Outage,
     "rotation": Rotation,
+    "chain": Chain,
 }
 
 

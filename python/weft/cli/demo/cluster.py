@@ -47,6 +47,7 @@ OWN_SETTINGS = frozenset(
         "USE_MOCK_DA",
         "WEFT_ACK",
         "WEFT_ADVERTISE",
+        "WEFT_CHAIN",
         "WEFT_CLUSTER",
         "WEFT_DATA_DIR",
         "WEFT_DA_AUTH_HEADER",

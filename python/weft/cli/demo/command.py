@@ -6,6 +6,7 @@ import click
 from click.core import ParameterSource
 from rich.console import Console
 
+from weft.cli.demo.chain import chain
 from weft.cli.demo.corpus import Corpus
 from weft.cli.demo.guest import guest
 from weft.cli.demo.interrupt import demo_failures
@@ -69,6 +70,7 @@ def memory(file: Path | None, size: str) -> None:
         run(Console(highlight=False), corpus)
 
 
+demo.add_command(chain)
 demo.add_command(guest)
 demo.add_command(ledger)
 demo.add_command(receipts)

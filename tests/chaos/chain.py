@@ -1,0 +1,100 @@
+"""The workload `chain`: four members with the real engine and two lenders, under array writers and a `weft run` job.
+
+Each member is killed, partitioned and wiped, in an order that the seed picks, while a thread writes to all of them.
+Nothing may fail, no acknowledged write may be lost, and all state digests must agree. It needs root and `cometbft`.
+"""
+
+import itertools
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from threading import Event
+
+import httpx
+
+from harness.chain import RealChain
+from harness.network import SWITCH, machines, set_connected
+from tests.chaos.outage import CREATE_ON_REQUEST, DEADLINE_S, JOB_MIB, LENT_MIB, LOCAL_MIB, Outage
+from tests.process.conftest import PROGRAMS
+
+
+class Chain(Outage):
+    FAULTS = tuple(f"{fault}-{number}" for fault in ("kill", "partition", "wipe") for number in range(4))
+
+    def start(self):
+        names = ("user", "l1", "l2", "m0", "m1", "m2", "m3")
+        self.user, *rest = self.stack.enter_context(machines(self.folder, *names))
+        self.lenders, hosts = rest[:2], rest[2:]
+        self.stack.enter_context(SWITCH.entered())
+        self.chain = self.stack.enter_context(RealChain(self.folder, hosts, WEFT_ENCRYPTION="on"))
+        self.services += self.chain.members
+        self.chain.found()
+        self.chain.start()
+        secret = self.chain.secret
+        self.as_user = (
+            "env",
+            f"WEFT_SECRET={secret}",
+            "WEFT_ENCRYPTION=on",
+            f"WEFT_COORDINATOR={hosts[0].address}:8080",
+        )
+        for machine in self.lenders:
+            invitation = f"{secret}@{self.chance.choice(hosts).address}"
+            machine.run("env", "WEFT_DISCOVERY=off", "weft", "up", "--join", invitation, "--lend", f"{LENT_MIB}MiB")
+        self.start_loads()
+        self.acknowledged, self.stopping = [], Event()
+        self.writing = self.stack.enter_context(ThreadPoolExecutor(1)).submit(self.write_to_all)
+        self.stack.callback(self.stopping.set)
+
+    def start_loads(self):
+        self.python("import weft; weft.connect().array('shared', (2, 1 << 21), 'i4')")
+        self.loads = {}
+        for kind, number in (("job", JOB_MIB), ("array", 0), ("array", 1)):
+            before = ("weft", "run", "--local", f"{LOCAL_MIB}MiB", "--") if kind == "job" else ()
+            program = (sys.executable, str(PROGRAMS / "steady_load.py"), name := f"{kind}{number}", kind, str(number))
+            self.loads[name] = self.serve(self.user, name, *self.as_user, *before, *program)
+        self.creator = self.serve(self.user, "creator", *self.as_user, sys.executable, "-c", CREATE_ON_REQUEST)
+        self.await_progress()
+        self.incarnations = [one["incarnation"] for one in self.members()]
+
+    def write_to_all(self):
+        """The thread has inherited the switch's network."""
+        for number, member in enumerate(itertools.cycle(self.chain.members)):
+            if self.stopping.wait(0.05):
+                return
+            with suppress(httpx.TransportError):
+                if member.is_ready and member.ask("/object/register", {"hash": f"o{number}", "size": 1}).is_success:
+                    self.acknowledged.append(f"o{number}")
+
+    def inflict(self, fault):
+        kind, _, number = fault.partition("-")
+        victim = self.chain.members[int(number)]
+        was_writer, began_s = victim is self.chain.writer(), time.monotonic()
+        if kind == "partition":
+            set_connected(victim.machine, False)
+        else:
+            victim.kill()
+        self.create_array()
+        self.say(f"{fault}{', the writer' * was_writer}; new array after {time.monotonic() - began_s:.1f} s")
+        self.await_progress()
+        if kind == "partition":
+            set_connected(victim.machine, True)
+        else:
+            if kind == "wipe":
+                victim.wipe()
+            victim.start()
+        self.chain.await_all()
+
+    def check(self):
+        self.stopping.set()
+        self.writing.result(DEADLINE_S)
+        for name, load in self.loads.items():
+            load.child.stdin.close()
+            status, log = load.end(DEADLINE_S)
+            assert status == 0, f"{name} has failed: {log[-1000:]}"
+        assert [one["incarnation"] for one in self.members()] == self.incarnations, "a lender has lost its memory"
+        self.chain.agreed_state()
+        for name in self.acknowledged:
+            assert self.chain.members[0].ask(f"/object/{name}").is_success, f"{name} was acknowledged, and is lost"
+        assert self.acknowledged
+        self.counts["acknowledged writes"] = len(self.acknowledged)

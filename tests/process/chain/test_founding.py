@@ -1,0 +1,147 @@
+"""Founding a chain: from nothing, from a cluster of 0.4, and from another chain. What is refused."""
+
+import json
+import socket
+import sys
+
+import pytest
+
+from harness.chain import RealChain, engine_path
+from harness.processes import run_module
+from harness.servers import Coordinator, attempt
+from harness.waiting import wait_until
+from tests.process.chain.conftest import register, sizes, weft
+from tests.process.releases import package_of
+from weft.cometbft.program import INSTALL
+
+ARRAY = "import numpy, weft; a = weft.connect(timeout=60).array('numbers'{}); assert a.sum() == 45"
+
+
+@pytest.mark.timeout(300)
+def test_three_commands_migrate_a_cluster_with_its_data(hosts):
+    """The guide's steps, with encryption. Then the secret is rotated, and the first machine fails."""
+    *members, user = hosts
+    ada, path = members[0], ("env", f"PATH={engine_path()}", "WEFT_DISCOVERY=off")
+    ada.run(*path, "weft", "up", "--lend", "8MiB")
+    invitation = f"{ada.run('weft', 'secret', 'show').strip()}@{ada.address}"
+    for machine in (members[1], user):
+        machine.run(*path, "weft", "up", "--join", invitation, "--lend", "64MiB" if machine is user else "0")
+    user.run(sys.executable, "-c", ARRAY.format(", data=numpy.arange(10)"))
+    for machine in (members[1], ada):
+        machine.run("weft", "down")
+
+    keys = [machine.run("weft", "chain", "key").strip() for machine in members]
+    assert "with this machine's log at position" in ada.run("weft", "chain", "found", "chain.json", *keys)
+    for machine in members:
+        machine.run(*path, f"WEFT_CHAIN={ada.home}/chain.json", "weft", "up", "--lend", "0")
+
+    def status(machine):
+        done = machine.try_run("weft", "status", "--json")
+        return json.loads(done.stdout) if done.returncode == 0 else {"chain": {"failures_left": None}}
+
+    wait_until(lambda: (one := status(user))["chain"]["failures_left"] == 1 and one["cluster"]["nodes"] == 5)
+    user.run(sys.executable, "-c", ARRAY.format(""))
+    assert "chain of 4 members: 1 more may fail" in (shown := members[3].run("weft", "status"))
+    assert "encryption: on" in shown, shown
+
+    refused = user.try_run("weft", "node", "remove", "dee", "--force")
+    assert "is a member of the chain" in refused.stderr
+    writer = next(one["address"] for one in status(user)["chain"]["members"] if one["role"] == "writer")
+    rotating = next(machine for machine in members if machine.address in writer)
+    rotating.run("weft", "secret", "rotate", "--yes")
+    assert (
+        len({machine.run("weft", "secret", "show") for machine in hosts} - {invitation.partition("@")[0] + "\n"}) == 1
+    )
+
+    rotating.run("weft", "down")
+    user.run(sys.executable, "-c", ARRAY.format("").replace("numbers'", "more', data=numpy.arange(10)"))
+    rotating.run(*path, "weft", "up")  # The data directory remembers the chain.
+    wait_until(lambda: status(user)["chain"]["failures_left"] == 1)
+
+
+def test_chain_is_founded_from_a_data_directory_of_0_4(tmp_path):
+    with RealChain(tmp_path) as chain:
+        first = chain.members[0]
+        with Coordinator(first.directory, PYTHONPATH=str(package_of("9bf4d955", tmp_path))) as released:
+            assert released.get("/health")["version"] == "0.4.0"
+            for name in ("before-a-snapshot", "after-it"):
+                released.post("/state/snapshot", {})
+                released.post("/object/register", {"hash": name, "size": 4}, **{"weft-request-id": name})
+            assert "is held by process" in weft(first, "chain", "found", "x", *spelled(chain), WEFT_CHAIN="").stderr
+            before = released.get("/state")
+        assert f"position {before['position']};" in chain.found()
+        chain.start()
+        assert chain.agreed_state()["cluster_id"] == before["cluster_id"]
+        assert sizes(chain.members[3]) == {"before-a-snapshot": 4, "after-it": 4}
+        register(chain.members[3], "in-the-chain")
+
+
+@pytest.mark.long
+def test_members_change_by_founding_again(tmp_path):
+    with RealChain(tmp_path, (None,) * 5) as chain:
+        new, old_file = chain.members.pop(), tmp_path / "old.json"
+        chain.found()
+        chain.start()
+        register(chain.members[1], "first")
+        chain.agreed_state()
+        old_file.write_bytes(chain.file.read_bytes())
+        for member in chain.members:
+            member.kill()
+        chain.members[3].client.close()
+        chain.members[3] = new
+        chain.found()
+        chain.start()
+        register(new, "second")
+        assert chain.agreed_state()["counts"]["objects"] == 2
+        chain.members[0].kill()
+        assert "writes would be lost" in weft(chain.members[0], "coordinator", WEFT_CHAIN=str(old_file)).stderr
+
+
+def spelled(chain):
+    return [member.spelled for member in chain.members]
+
+
+def test_wrong_founding_is_refused(tmp_path):
+    def key(name, *flags):
+        done = run_module("weft.cli", "chain", "key", "--host", *flags, WEFT_DATA_DIR=str(tmp_path / name))
+        return done.stdout.strip()
+
+    a, b, c, d, e = (key(name, name) for name in "abcde")
+    for members, words in (
+        ((a, b, c), "a chain has 4 to 16 members, not 3"),
+        ((a, b, c, c.replace("@c", "@d")), "its own key"),
+        ((a, b, c, d.replace("@d", "@c")), "its own two ports"),
+        ((a, b, c, d.replace("@d", "@localhost")), "cannot reach a loopback address"),
+        ((a, b, c, d[1:]), "is not a member"),
+        ((b, c, d, e), "this machine must be a member"),
+    ):
+        done = run_module(
+            "weft.cli", "chain", "found", str(tmp_path / "file"), *members, WEFT_DATA_DIR=str(tmp_path / "a")
+        )
+        assert (done.returncode, words in done.stderr) == (2, True), done.stderr
+        assert not list(tmp_path.glob("**/chain.json")) + list(tmp_path.glob("file"))
+
+    run_module("weft.cli", "chain", "found", str(tmp_path / "file"), a, b, c, d, WEFT_DATA_DIR=str(tmp_path / "a"))
+    (tmp_path / "cometbft").write_text("#!/bin/sh\necho 1.0.1\n")
+    (tmp_path / "cometbft").chmod(0o755)
+    (tmp_path / "cut").write_bytes((tmp_path / "file").read_bytes()[:-9])
+    env = {"WEFT_CHAIN": str(tmp_path / "file"), "WEFT_DATA_DIR": str(tmp_path / "b"), "PATH": "/nowhere"}
+    flags = ("--host", "127.0.0.1", "--port", "0")
+    for changes, more, words in (
+        ({"WEFT_SECRET": "s" * 40}, (), "the secret of another cluster"),
+        ({}, (), INSTALL),
+        ({"PATH": str(tmp_path)}, (), "reports version '1.0.1'"),
+        ({"WEFT_DATA_DIR": str(tmp_path / "e")}, (), "this machine is not a member"),
+        ({"WEFT_CHAIN": str(tmp_path / "cut")}, (), "is not a chain file"),
+        ({"WEFT_JOURNAL": "nats://db"}, (), "unset WEFT_JOURNAL"),
+        ({"WEFT_ACK": "available"}, (), "unset WEFT_ACK"),
+        ({}, ("--begin-log",), "its journal is only a cache"),
+    ):
+        done = attempt(*flags, *more, **env | changes)
+        assert (done.returncode, words in done.stderr) == (2, True), done.stderr
+
+
+def test_taken_engine_port_is_named(chain):
+    member = chain.members[0]
+    with socket.create_server(("127.0.0.1", member.engine_port)):
+        assert f"cannot listen on 127.0.0.1:{member.engine_port}" in weft(member, "coordinator").stderr
