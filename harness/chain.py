@@ -82,7 +82,12 @@ class Member(Service):
         """Erase its disk, except for its key."""
         assert not self.is_alive
         key = (self.directory / KEY_FILE).read_bytes()
-        wait_until(lambda: shutil.rmtree(self.directory, ignore_errors=True) or not self.directory.exists())
+
+        def is_erased() -> bool:
+            shutil.rmtree(self.directory, ignore_errors=True)  # Its engine may still be exiting.
+            return not self.directory.exists()
+
+        wait_until(is_erased)
         config.replace_private_file(self.directory / KEY_FILE, key)
 
 

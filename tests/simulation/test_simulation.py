@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.sim import Outcome, Simulation, SimulationFailedError, main
+from weft.testing.lying_member import Lie
 
 AGENTS = 8
 STEPS = 240
@@ -35,6 +36,20 @@ def test_cluster_recovers_from_random_faults(seed: int) -> None:
 def test_region_content_survives_random_faults(seed: int) -> None:
     outcome = Simulation(seed, agents=5, steps=STEPS, uses_regions=True).run()
     assert outcome.counts["Flushed"] > 10
+
+
+@pytest.mark.parametrize("members", [4, pytest.param(7, marks=pytest.mark.long)])
+def test_chain_survives_random_faults_and_lies(members: int) -> None:
+    simulation = Simulation(3, agents=5, steps=STEPS, members=members)
+    assert simulation.run().counts["TermOpened"] > 2
+    assert simulation.cluster.chain.lies
+
+
+def test_three_liars_of_four_are_noticed() -> None:
+    simulation = Simulation(3, agents=5, steps=STEPS, members=4)
+    simulation.cluster.chain.lies |= dict.fromkeys(range(3), Lie.INVENT_EVENT)
+    with pytest.raises(SimulationFailedError, match="a forged event is in the log"):
+        simulation.run()
 
 
 def test_short_form_covers_important_events() -> None:

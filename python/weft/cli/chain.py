@@ -7,14 +7,14 @@ from contextlib import suppress
 from typing import Final
 
 import click
-from rich.table import Table
 
 from weft import config
 from weft.api.chain import ChainStatus
 from weft.cli.connection import with_client
 from weft.cli.failure import CommandFailed, failures_as_sentences
-from weft.cli.output import new_table
-from weft.cli.servers import exec_module
+from weft.cli.up.chain_member import run_offline
+from weft.cli.up.lock import running_pid
+from weft.cli.up.restarting import request_coordinator
 from weft.client import Client
 from weft.config.chain import spell_member
 from weft.dataplane.own_address import own_address
@@ -56,10 +56,22 @@ def key(host: str | None, port: int | None, engine_port: int) -> None:
 def found(file: str, members: tuple[str, ...]) -> None:
     """Write FILE, which defines a chain. Each MEMBER is the output of `weft chain key` on one machine.
 
-    The chain begins with this machine's cluster, if it has one, so first stop all coordinators. That also changes the
-    members of an existing chain. Then copy FILE to each member, and run `WEFT_CHAIN=FILE weft up` there.
+    The chain begins with this machine's cluster, if it has one, and this stops its coordinator. If there are others,
+    first run `weft chain pause` on them. Then copy FILE to each member, and run `WEFT_CHAIN=FILE weft up` there.
     """
-    exec_module("weft.coordinator", [f"--found-chain={file}", *(f"--member={member}" for member in members)])
+    with failures_as_sentences():
+        directory, given = config.data_directory(os.environ), (f"--member={member}" for member in members)
+        click.echo(run_offline(directory, running_pid(directory), f"--found-chain={file}", *given), nl=False)
+
+
+@chain.command()
+def pause() -> None:
+    """Stop this machine's coordinator before a new chain is founded. Its node keeps running, with its lent memory."""
+    with failures_as_sentences():
+        if (pid := running_pid(config.data_directory(os.environ))) is None:
+            raise CommandFailed("weft is not up on this machine; stop a `weft coordinator` as you would any program")
+        request_coordinator(pid, "stop")
+        click.echo("the coordinator is stopped; `WEFT_CHAIN=FILE weft up` or `weft up --restart` starts it again")
 
 
 @chain.command()
@@ -81,30 +93,6 @@ def replace_writer(client: Client) -> None:
             return
         time.sleep(0.2)
     raise CommandFailed(f"the writer was not replaced within {_REPLACE_S:.0f} s; `weft status` shows the members")
-
-
-def member_table(status: ChainStatus) -> Table:
-    """The members, for `weft status`."""
-    table = new_table("member", "role", ">height", "key")
-    for one in status.members:
-        table.add_row(one.address, one.role, "-" if one.height is None else str(one.height), one.key)
-    return table
-
-
-def member_troubles(status: ChainStatus) -> list[str]:
-    """The members that respond but do not vote. The writer itself reports those that are offline."""
-    return [
-        f"member {one.address} is {one.role}" for one in status.members if one.role in ("catching up", "disconnected")
-    ]
-
-
-def describe_margin(status: ChainStatus) -> str:
-    """How many more members may fail."""
-    left = status.failures_left
-    if left < 0:
-        verb = "works" if left == -1 else "work"
-        return f"writes fail until {-left} more of the chain's {len(status.members)} members {verb}"
-    return f"chain of {len(status.members)} members: {left or 'no'} more may fail"
 
 
 def _writer_of(status: ChainStatus) -> str | None:

@@ -12,7 +12,7 @@ from rich.table import Table
 from weft.api.chain import ChainStatus
 from weft.api.overview import CoordinatorOverview
 from weft.cli.cache import cache_table
-from weft.cli.chain import describe_margin, member_table, member_troubles
+from weft.cli.chain_status import describe_margin, member_table, member_troubles
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.coordinators import probed_overview, write_trouble
 from weft.cli.output import console, format_age, format_count, new_table, print_json

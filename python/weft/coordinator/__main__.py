@@ -44,7 +44,7 @@ from weft.config import (
 )
 from weft.config.credentials import is_secret_quoted
 from weft.coordinator.app import Coordinator
-from weft.coordinator.chain.directory import open_member
+from weft.coordinator.chain.directory import adopt_chain, open_member
 from weft.coordinator.chain.founding import found_chain
 from weft.coordinator.chain.membership import Membership, find_membership
 from weft.coordinator.chain.writer import ChainPorts
@@ -110,6 +110,10 @@ def main(arguments: list[str] | None = None) -> int:
             given = membership.complete(given, os.environ)
         settings = read_coordinator_settings(os.environ, data_dir=flags.data_dir, **given)
         limits = limits_of(settings)
+        if flags.join_chain and membership is not None:
+            with ProcessLock.take(settings.data_dir / SHARED_LOCK):
+                adopt_chain(membership.chain, settings.data_dir, PublisherKey(settings.keyring))
+            return 0
         if flags.found_chain:
             founding = found_chain(flags.found_chain, flags.member, settings, os.environ, clock, SystemRandom(), log)
             sys.stdout.write(asyncio.run(founding) + "\n")
@@ -425,6 +429,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--authenticate", action="store_true", help="sign the log from now on, and exit")
     parser.add_argument("--begin-log", action="store_true", help="replace any log with a new, empty one, and exit")
     parser.add_argument("--found-chain", type=Path, metavar="FILE", help="write the file of a new chain, and exit")
+    parser.add_argument("--join-chain", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--member", action="append", default=[], help="a member of that chain; at least four")
     parser.add_argument("--memory", action="store_true", help="keep the journal in memory; it is lost on exit")
     return parser

@@ -9,7 +9,7 @@ import typing
 from collections.abc import Callable
 from functools import cache, reduce
 from operator import or_
-from types import UnionType
+from types import GenericAlias, UnionType
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -47,7 +47,7 @@ def _text(pattern: str) -> Any:
 
 
 _PORT: Final = _number(1, 65_535)
-_SIGNERS: Final = Annotated[tuple[_number(1, COMMITTEE_MEMBERS_MAX), ...], Meta(max_length=COMMITTEE_MEMBERS_MAX)]  # type: ignore[valid-type]
+_SIGNERS: Final = GenericAlias(tuple, (_number(1, COMMITTEE_MEMBERS_MAX), ...))
 _OF_TYPE: Final[dict[Any, Any]] = {
     int: _number(0),
     float: Annotated[float, Meta(ge=0, le=1e9)],
@@ -69,7 +69,7 @@ _OF_FIELD: Final[dict[type, dict[str, Any]]] = {
     commands.RegisterObject: {"replicas_wanted": _number(1, REPLICA_COUNT_MAX)},
     commands.RequestReceipt: {"workload_id": _bytes(32), "blob_hash": _bytes(32)},
     commands.DefineCache: {"size_bytes": _number(MIB) | None},
-    commands.SetCacheLenders: {"weights": dict[_OF_TYPE[NodeId], _number(1)]},  # type: ignore[misc]
+    commands.SetCacheLenders: {"weights": GenericAlias(dict, (_OF_TYPE[NodeId], _number(1)))},
     commands.JoinRange: {"port": _PORT},
     commands.PresentKey: {"key": KeyText},
     commands.AdvanceRotation: {"key": KeyText},

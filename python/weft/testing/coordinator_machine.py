@@ -184,7 +184,8 @@ class Host:
 
     def _compose(self, process: Process, chain: ChainPorts | None = None) -> Coordinator:
         shared = SharedDiskJournal(self._server, process) if self._server is not None else None
-        journal = self._journal = shared or self._memory or DiskJournal(self.disk)
+        journal: Journal = shared or self._memory or DiskJournal(self.disk)
+        self._journal = journal
         more: dict[str, Any] = {}
         if self._directory is not None:
             self._directory.mkdir(parents=True, exist_ok=True)

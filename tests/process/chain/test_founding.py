@@ -14,33 +14,33 @@ from tests.process.chain.conftest import register, sizes, weft
 from tests.process.releases import package_of
 from weft.cometbft.program import INSTALL
 
-ARRAY = "import numpy, weft; a = weft.connect(timeout=60).array('numbers'{}); assert a.sum() == 45"
+ARRAY = "import numpy, weft; a = weft.connect(timeout=60).array('{}'{}); assert (a[:] == numpy.arange(len(a))).all()"
 
 
 @pytest.mark.timeout(300)
 def test_three_commands_migrate_a_cluster_with_its_data(hosts):
-    """The guide's steps, with encryption. Then the secret is rotated, and the first machine fails."""
+    """The recipe's steps, with encryption. Then the secret is rotated, and the chain is founded again."""
     *members, user = hosts
     ada, path = members[0], ("env", f"PATH={engine_path()}", "WEFT_DISCOVERY=off")
-    ada.run(*path, "weft", "up", "--lend", "8MiB")
+    ada.run(*path, "weft", "up", "--lend", "16MiB")
     invitation = f"{ada.run('weft', 'secret', 'show').strip()}@{ada.address}"
     for machine in (members[1], user):
-        machine.run(*path, "weft", "up", "--join", invitation, "--lend", "64MiB" if machine is user else "0")
-    user.run(sys.executable, "-c", ARRAY.format(", data=numpy.arange(10)"))
-    for machine in (members[1], ada):
-        machine.run("weft", "down")
+        machine.run(*path, "weft", "up", "--join", invitation, "--lend", "0" if machine is user else "16MiB")
+    user.run(sys.executable, "-c", ARRAY.format("numbers", ", data=numpy.arange(3 << 20)"))  # On both lenders.
 
     keys = [machine.run("weft", "chain", "key").strip() for machine in members]
     assert "with this machine's log at position" in ada.run("weft", "chain", "found", "chain.json", *keys)
     for machine in members:
-        machine.run(*path, f"WEFT_CHAIN={ada.home}/chain.json", "weft", "up", "--lend", "0")
+        machine.run(
+            *path, f"WEFT_CHAIN={ada.home}/chain.json", "weft", "up", *["--lend", "8MiB"] * (machine in members[2:])
+        )
 
     def status(machine):
         done = machine.try_run("weft", "status", "--json")
         return json.loads(done.stdout) if done.returncode == 0 else {"chain": {"failures_left": None}}
 
     wait_until(lambda: (one := status(user))["chain"]["failures_left"] == 1 and one["cluster"]["nodes"] == 5)
-    user.run(sys.executable, "-c", ARRAY.format(""))
+    user.run(sys.executable, "-c", ARRAY.format("numbers", ""))
     assert "chain of 4 members: 1 more may fail" in (shown := members[3].run("weft", "status"))
     assert "encryption: on" in shown, shown
 
@@ -53,10 +53,18 @@ def test_three_commands_migrate_a_cluster_with_its_data(hosts):
         len({machine.run("weft", "secret", "show") for machine in hosts} - {invitation.partition("@")[0] + "\n"}) == 1
     )
 
-    rotating.run("weft", "down")
-    user.run(sys.executable, "-c", ARRAY.format("").replace("numbers'", "more', data=numpy.arange(10)"))
-    rotating.run(*path, "weft", "up")  # The data directory remembers the chain.
+    for machine in members[1:]:
+        machine.run("weft", "chain", "pause")
+    ada.run("weft", "chain", "found", "second.json", *keys)
+    for machine in members:
+        machine.run(*path, f"WEFT_CHAIN={ada.home}/second.json", "weft", "up")
+    (ada.home / "second.json").unlink()
+    members[3].run("weft", "down")
+    user.run(sys.executable, "-c", ARRAY.format("more", ", data=numpy.arange(10)"))
+    members[3].run(*path, "weft", "up")  # The data directory remembers the chain.
+    members[1].run("weft", "up", "--restart")
     wait_until(lambda: status(user)["chain"]["failures_left"] == 1)
+    user.run(sys.executable, "-c", ARRAY.format("numbers", ""))
 
 
 def test_chain_is_founded_from_a_data_directory_of_0_4(tmp_path):
@@ -74,6 +82,23 @@ def test_chain_is_founded_from_a_data_directory_of_0_4(tmp_path):
         assert chain.agreed_state()["cluster_id"] == before["cluster_id"]
         assert sizes(chain.members[3]) == {"before-a-snapshot": 4, "after-it": 4}
         register(chain.members[3], "in-the-chain")
+
+
+@pytest.mark.long
+def test_chain_is_founded_from_a_shared_journal_once_nobody_writes_it(tmp_path, postgres_server):
+    journal = {"WEFT_JOURNAL": f"{postgres_server.url}?schema=founding", "WEFT_SECRET": "s" * 40}
+    with RealChain(tmp_path) as chain:
+        first, found = chain.members[0], ("chain", "found", str(chain.file), *spelled(chain))
+        with Coordinator(first.directory, **journal) as writer:
+            writer.post("/object/register", {"hash": "kept", "size": 1}).raise_for_status()
+        assert "set WEFT_JOURNAL as then" in weft(first, *found).stderr
+        with Coordinator(tmp_path / "other", **journal) as other:
+            wait_until(lambda: other.get("/health")["role"] == "writer")
+            assert "another coordinator is writing" in weft(first, *found, **journal).stderr
+        assert weft(first, *found, **journal).returncode == 0
+        (first.directory / "secret").unlink(missing_ok=True)
+        chain.start()
+        assert sizes(chain.members[2]) == {"kept": 1}
 
 
 @pytest.mark.long
@@ -118,7 +143,7 @@ def test_wrong_founding_is_refused(tmp_path):
         done = run_module(
             "weft.cli", "chain", "found", str(tmp_path / "file"), *members, WEFT_DATA_DIR=str(tmp_path / "a")
         )
-        assert (done.returncode, words in done.stderr) == (2, True), done.stderr
+        assert (done.returncode, words in done.stderr) == (1, True), done.stderr
         assert not list(tmp_path.glob("**/chain.json")) + list(tmp_path.glob("file"))
 
     run_module("weft.cli", "chain", "found", str(tmp_path / "file"), a, b, c, d, WEFT_DATA_DIR=str(tmp_path / "a"))

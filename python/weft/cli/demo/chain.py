@@ -15,7 +15,7 @@ import click
 from rich.console import Console
 
 from weft import config
-from weft.cli.chain import describe_margin, member_table
+from weft.cli.chain_status import describe_margin, member_table
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures

@@ -26,7 +26,7 @@ from weft import config
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.up import earlier_cluster
 from weft.cli.up.background import LOG_FILE, RunningLog, stop_running
-from weft.cli.up.chain_member import become_member, refuse_other_chain
+from weft.cli.up.chain_member import become_member
 from weft.cli.up.discovery import OtherClusters, announce, watch_for_copies
 from weft.cli.up.joining import (
     Flags,
@@ -143,7 +143,7 @@ def up(
             readmit(directory, invited, flags.name)
         if (pid := running_pid(directory)) is None:
             earlier_cluster.finish(directory)
-            become_member(directory, flags)
+            become_member(directory, flags, None)
         elif (
             invited is None
             or is_here(directory, invited)
@@ -188,7 +188,7 @@ def _change_running(
     if not flags.has_only_invitation and (foreground or changes_settings(directory, structs.replace(flags, lend=None))):
         raise CommandFailed("weft is already up on this machine; run `weft down`, then `weft up` with new flags")
     warn_of_unapplied_journal(os.environ, pid)
-    refuse_other_chain(directory)
+    become_member(directory, flags, pid)
     if restart or (flags.lend is not None and changes_settings(directory, flags)):
         if restart and (config.read_machine(directory) or config.MachineSettings()).coordinator is None:
             check_coordinator(pid)
@@ -357,8 +357,12 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: _Star
     def report(what: str, error: Exception) -> None:
         tell(f"weft up: {what}: {error!r}")
 
+    def current() -> config.MachineSettings:
+        """A machine can become a member of a chain while it runs."""
+        return (is_member(os.environ, directory) and config.read_machine(directory)) or settings
+
     def parts_for(lend: str | None) -> list[Part]:
-        return _parts(directory, structs.replace(settings, lend=lend), node)
+        return _parts(directory, structs.replace(current(), lend=lend), node)
 
     def on_ready() -> None:
         restarts = partial(serve_restarts, supervisor, directory, parts_for, stop)

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct, structs
 
@@ -20,6 +20,7 @@ from weft import config
 from weft.cli.failure import CommandFailed
 from weft.cli.up.required_variables import variables_of
 from weft.cli.up.supervisor import Part, Supervisor
+from weft.config.chain import stored_chain
 from weft.model.errors import WeftError
 from weft.runtime.child_process import start_ticks
 from weft.runtime.local_channel import LocalChannel, accept_own_user, listen_locally
@@ -31,15 +32,23 @@ _RESTART_S: Final = 240.0
 
 
 class _Request(Struct, frozen=True):
-    """The new processes run in `python`. Without `everything`, only the node is replaced."""
+    """The new processes run in `python`. Without `everything`, only the node is replaced.
+
+    With `coordinator`, only that is stopped, or started with this `path` for its consensus engine.
+    """
 
     python: str
     lend: str | None
     everything: bool
+    coordinator: Literal["start", "stop"] | None = None
+    path: str = ""
 
 
 class _Reply(Struct, frozen=True):
+    """`knows_chains` is false for version 0.4, which restarts its node for any request."""
+
     failure: str | None = None
+    knows_chains: bool = False
 
 
 def check_coordinator(pid: int) -> None:
@@ -59,12 +68,25 @@ def check_coordinator(pid: int) -> None:
 
 def request_restart(pid: int, lend: str | None, *, everything: bool) -> None:
     """Have the `weft up` with this process id restart its node, or `everything`. Raises CommandFailed."""
+    _request(pid, _Request(sys.executable, lend, everything))
+
+
+def request_coordinator(pid: int, action: Literal["start", "stop"]) -> None:
+    """Have that process stop its coordinator, or start one unless it runs. Raises CommandFailed."""
+    _request(pid, _Request(sys.executable, None, False, action, os.pathsep.join(os.get_exec_path())))
+
+
+def _request(pid: int, request: _Request) -> None:
     try:
         with LocalChannel.connect(_socket_name(pid)) as channel:
             if channel.peer_process != pid:
                 raise ConnectionRefusedError
-            channel.send(_Request(sys.executable, lend, everything), _MESSAGE_S)
-            failure = channel.receive(_Reply, _RESTART_S).failure
+            channel.send(request, _MESSAGE_S)
+            failure = (reply := channel.receive(_Reply, _RESTART_S)).failure
+            if request.coordinator is not None and not reply.knows_chains:
+                failure = (
+                    "`weft up` is of version 0.4, and cannot change to a chain; run `weft down` first"
+                )
     except ConnectionRefusedError:
         failure = (
             "the running Weft is of version 0.3 or earlier, and cannot restart with its memory; run `weft down`, then "
@@ -88,6 +110,9 @@ async def serve_restarts(
     async def restart(request: _Request) -> None:
         settings = config.read_machine(directory) or config.MachineSettings()
         *others, node = (part._replace(python=request.python) for part in parts_for(request.lend or settings.lend))
+        if request.coordinator is not None:
+            await change_coordinator(request, others)
+            return
         others = others if request.everything else []
         down = [part for part in others if not supervisor.is_running(part.name)]
         for part in (*down, node):
@@ -98,6 +123,15 @@ async def serve_restarts(
             if part not in down:
                 await supervisor.restart(part, stopped)
 
+    async def change_coordinator(request: _Request, parts: list[Part]) -> None:
+        if request.coordinator == "stop":
+            await supervisor.remove("coordinator")
+        elif parts and not supervisor.is_running("coordinator"):
+            if stored_chain(directory) is not None:
+                os.environ.pop("WEFT_JOURNAL", None)
+                os.environ.update(PATH=request.path)
+            await supervisor.restart(parts[0], stopped)
+
     listener, stopped = listen_locally(_socket_name(os.getpid())), asyncio.create_task(stop.wait())
     try:
         while True:
@@ -105,9 +139,9 @@ async def serve_restarts(
                 try:
                     await restart(await asyncio.to_thread(channel.receive, _Request, _MESSAGE_S))
                 except (CommandFailed, WeftError, OSError) as error:
-                    channel.send(_Reply(str(error)), _MESSAGE_S)
+                    channel.send(_Reply(str(error), knows_chains=True), _MESSAGE_S)
                 else:
-                    channel.send(_Reply(), _MESSAGE_S)
+                    channel.send(_Reply(knows_chains=True), _MESSAGE_S)
     finally:
         listener.close()
         stopped.cancel()

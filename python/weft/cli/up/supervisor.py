@@ -108,13 +108,13 @@ class Supervisor:
         self._parts = parts
         self._write = write
         self._children: list[_Child] = []
+        self._keepers: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
 
     async def run(self, stop: asyncio.Event, on_ready: Callable[[], None]) -> None:
         """Start every part after the one before it is ready, and call `on_ready`. Raises CommandFailed if one fails."""
         stopped = asyncio.create_task(stop.wait())
         children = self._children
-        keepers: list[asyncio.Task[None]] = []
         try:
             for part in self._parts:
                 child = await self._start(part)
@@ -122,13 +122,12 @@ class Supervisor:
                 if not await _is_ready(child, stopped):
                     return
             on_ready()
-            keepers = [
-                start_background(f"watching the {part.name}", partial(self._keep, children, place), self._report)
-                for place, part in enumerate(self._parts)
-            ]
-            await asyncio.wait({stopped, *keepers}, return_when=asyncio.FIRST_COMPLETED)
+            for part in self._parts:
+                self._watch(part.name)
+            await asyncio.wait({stopped})
         finally:
             stopped.cancel()
+            keepers = list(self._keepers.values())
             for keeper in keepers:
                 keeper.cancel()
             await asyncio.gather(*keepers, return_exceptions=True)
@@ -137,11 +136,16 @@ class Supervisor:
                     await children.pop().end()
 
     async def restart(self, part: Part, stopped: "asyncio.Task[bool]") -> None:
-        """Replace a running part by this one of the same name. Raises CommandFailed or OSError."""
+        """Replace the part of the same name by this one, or add it as the first. Raises CommandFailed or OSError."""
         async with self._changing:
             if stopped.done():
                 raise CommandFailed("weft is shutting down on this machine")
-            place = [one.name for one in self._parts].index(part.name)
+            if part.name not in self._keepers:
+                self._children.insert(0, added := await self._start(part))
+                self._watch(part.name)
+                await _is_ready(added, stopped)
+                return
+            place = self._place(part.name)
             old = self._children[place]
             if part.replacing is None:
                 await self._stop_and_replace(place, part, stopped)
@@ -158,6 +162,13 @@ class Supervisor:
                 self._children[place] = new  # If it still runs, it has the memory.
                 raise
             self._children[place] = new
+
+    async def remove(self, name: str) -> None:
+        """End a part, if there is one of this name, and do not start it again."""
+        async with self._changing:
+            if (keeper := self._keepers.pop(name, None)) is not None:
+                keeper.cancel()
+                await self._children.pop(self._place(name)).end()
 
     def is_running(self, name: str) -> bool:
         """Whether the part of this name has a process that became ready."""
@@ -182,6 +193,12 @@ class Supervisor:
                 raise CommandFailed(f"{error.message}; with the previous version, {again.message}") from again
             raise CommandFailed(f"{error.message} (the previous {part.name} was started again)") from error
 
+    def _place(self, name: str) -> int:
+        return [child.part.name for child in self._children].index(name)
+
+    def _watch(self, name: str) -> None:
+        self._keepers[name] = start_background(f"watching the {name}", partial(self._keep, name), self._report)
+
     def _report(self, what: str, error: Exception) -> None:
         with contextlib.suppress(OSError):
             self._write(f"weft up: {what}: {error!r}\n".encode())
@@ -200,26 +217,25 @@ class Supervisor:
         )
         return _Child(part, process, self._write)
 
-    async def _keep(self, children: list[_Child], place: int) -> None:
+    async def _keep(self, name: str) -> None:
         """Start a part again whenever it ends."""
-        clock = asyncio.get_running_loop().time
+        clock, children = asyncio.get_running_loop().time, self._children
         pause_s, began_s = _PAUSE_FIRST_S, clock()
         while True:
-            child = children[place]
+            child = children[self._place(name)]
             status = await child.ended()
             async with self._changing:
-                if children[place] is not child:
+                if child not in children:
                     continue
             pause_s = _PAUSE_FIRST_S if clock() - began_s > _STEADY_S else pause_s
-            name = child.part.name
             self._write(f"weft up: {name} exited with status {status}; restarting in {pause_s:g} s\n".encode())
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _PAUSE_LONGEST_S)
             began_s = clock()
             try:
                 async with self._changing:
-                    if children[place] is child:
-                        children[place] = await self._start(child.part)
+                    if child in children:
+                        children[self._place(name)] = await self._start(child.part)
             except OSError as error:
                 # The machine may be out of memory or processes just now. The next round tries again.
                 self._write(f"weft up: {name} could not be started: {error.strerror}\n".encode())

@@ -54,7 +54,7 @@ async def open_member(
     """Prepare the engine, and load the cache. The caller has locked the directory. Raises `Misconfigured`."""
     program, key, home = find_program(), member_key(directory), _home(chain, directory)
     _check_port(own)
-    _adopt(chain, directory, keys.publisher)
+    adopt_chain(chain, directory, keys.publisher)
     try:
         write_home(home, chain, own, key)
     except OSError as error:
@@ -74,7 +74,7 @@ def _home(chain: Chain, directory: Path) -> Path:
     return directory / FOLDER / chain.chain_id / "engine"
 
 
-def _adopt(chain: Chain, directory: Path, publisher: SigningKey) -> None:
+def adopt_chain(chain: Chain, directory: Path, publisher: SigningKey) -> None:
     """Make it the directory's chain, unless it lacks writes that this directory has."""
     if (before := stored_chain(directory)) == chain:
         return

@@ -1,18 +1,21 @@
 """Founds a chain from a data directory's log. That also migrates a cluster, changes members, and compacts a chain."""
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 
 from weft import config
 from weft.config.chain import CHAIN_FILE, host_and_port, parse_member, stored_chain, write_chain
+from weft.config.used_journals import last_used_shared_journal
 from weft.coordinator.chain.directory import cache_of, member_key
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
+from weft.coordinator.writer.leader_election import TERM_PULSE_MS
 from weft.coordinator.writer.snapshots import Snapshots
 from weft.coordinator.writer.writer import Writer
 from weft.core.snapshot import Answered, describe, parse_snapshot, restore, snapshot_bytes
 from weft.core.state import State
-from weft.journal import MemoryJournal, SqliteJournal, open_journal
+from weft.journal import MemoryJournal, SharedJournal, SqliteJournal, open_shared_journal
 from weft.journal.authentication import AuthenticatedJournal
 from weft.journal.lock import ProcessLock
 from weft.journal.snapshot_store import SnapshotFolder
@@ -116,6 +119,9 @@ async def _read_log(
             raise JournalDamaged(f"this member's copy of the log is unusable: {error.message}; {remedy}") from error
         await loaded.journal.close()
         return loaded.state, loaded.answered
+    if last_used_shared_journal(directory) and not settings.journal.is_shared:
+        message = "this coordinator last ran on PostgreSQL or NATS; set WEFT_JOURNAL as then, for this command"
+        raise Misconfigured(message, variable="WEFT_JOURNAL")
     if not settings.journal.is_shared and not (directory / FILE_NAME).exists():
         if (machine := config.read_machine(directory)) is not None and machine.coordinator is not None:
             raise Misconfigured(
@@ -123,8 +129,11 @@ async def _read_log(
                 variable="WEFT_DATA_DIR",
             )
         return State(), []
-    opened = await open_journal(settings.journal, directory)
+    shared = await open_shared_journal(settings.journal) if settings.journal.is_shared else None
+    opened = shared or SqliteJournal(directory)
     try:
+        if shared is not None:
+            await _check_stopped(shared)
         journal = AuthenticatedJournal(opened, lambda: settings.keyring, is_shared=settings.journal.is_shared)
         writer = Writer(journal, clock, random, frozenset, log, Metrics())
         folder = SnapshotFolder(directory / "snapshots", publisher)
@@ -145,3 +154,11 @@ async def _read_log(
     finally:
         await opened.close()
     return writer.state, writer.answered()
+
+
+async def _check_stopped(journal: SharedJournal) -> None:
+    before = await journal.last_pulse()
+    await asyncio.sleep(3 * TERM_PULSE_MS / 1_000)
+    if await journal.last_pulse() != before:
+        message = "another coordinator is writing this journal; first run `weft chain pause` on each of the others"
+        raise Misconfigured(message, variable="WEFT_JOURNAL")
