@@ -80,7 +80,7 @@ class FailoverNotice:
         secret, failures = self._keys.keyring.current, 0
         call = build_call("announce_coordinator", {"address": self._known.address}, token=http_token(secret))
         encryption = CoordinatorEncryption(writer, keyring=lambda: self._keys.keyring, env=self._env)
-        http = AsyncHttpxHttp(writer, encryption=encryption, fails_over=False)
+        http = AsyncHttpxHttp(writer, encryption=encryption, fails_over=False, is_trusted=False)
         try:
             while self._followed() == writer:
                 try:

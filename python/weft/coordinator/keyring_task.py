@@ -11,9 +11,12 @@ from weft.coordinator_client.call import ApiCall, as_request, parse
 from weft.coordinator_client.encryption import CoordinatorEncryption
 from weft.coordinator_client.interfaces import AsyncHttp
 from weft.coordinator_client.own_actor import own_actor
+from weft.core.access import access_of
 from weft.keys.keeper import KeyringKeeper
+from weft.keys.messages import open_successor
 from weft.model.errors import BadMessage, Misconfigured, Unreachable, WeftError
 from weft.model.grant import http_token
+from weft.model.keyring import secret_id, serial_of
 from weft.receipts import SigningKey
 from weft.telemetry import Log
 
@@ -66,7 +69,18 @@ class KeyringTask:
             return self._coordinator.rotation.take_report(report)
         token = http_token(self._coordinator.keys.keyring.current)
         call = ApiCall(operation="report_keyring", reply=KeyringTarget, body=report, token=token)
-        return parse(call, await (await self._connect()).send(as_request(call, "keyring"), _REQUEST_S))
+        target = parse(call, await (await self._connect()).send(as_request(call, "keyring"), _REQUEST_S))
+        return target if self._coordinator.member is None or self._is_logged(target) else KeyringTarget()
+
+    def _is_logged(self, target: KeyringTarget) -> bool:
+        """Whether the log has this step. Otherwise a chain's writer could give each member a different secret."""
+        rotation, keeper = access_of(self._coordinator.writer.state).rotation, self._keeper
+        if rotation is None or rotation.secret_id != target.secret_id or not rotation.phase.has_reached(target.phase):
+            return False
+        if not target.sealed_secret or keeper.key is None or target.secret_id == secret_id(keeper.keyring.newest):
+            return True
+        new = open_successor(target.sealed_secret, keeper.keyring.current, keeper.key)
+        return (serial_of(new), secret_id(new)) == (rotation.serial, rotation.secret_id)
 
     async def _connect(self) -> AsyncHttp:
         from weft.coordinator_client.http import AsyncHttpxHttp  # Only a follower needs it, and it is slow to import.
@@ -76,7 +90,7 @@ class KeyringTask:
         if self._writer is None or self._writer[0] != url:
             await self._disconnect()
             encryption = CoordinatorEncryption(url, keyring=lambda: self._coordinator.keys.keyring, env=self._env)
-            self._writer = url, AsyncHttpxHttp(url, encryption=encryption, fails_over=False)
+            self._writer = url, AsyncHttpxHttp(url, encryption=encryption, fails_over=False, is_trusted=False)
         return self._writer[1]
 
     async def _disconnect(self) -> None:

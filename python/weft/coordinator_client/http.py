@@ -37,6 +37,8 @@ _CONNECTIONS_MAX = 32
 # Errors when this machine lacks resources for a connection: no byte of the request was sent.
 _RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
 
+_UNTRUSTED_BYTES_MAX: Final = 16 << 20
+
 _NOT_YET_VALID: Final = 9
 """OpenSSL's `X509_V_ERR_CERT_NOT_YET_VALID`. The certificates of earlier versions begin in 1975."""
 
@@ -173,7 +175,10 @@ class AsyncHttpxHttp:
         transport: httpx.AsyncBaseTransport | None = None,
         encryption: CoordinatorEncryption | None = None,
         fails_over: bool = True,
+        is_trusted: bool = True,
     ) -> None:
+        """Unless the server `is_trusted`, `send` limits the size and the duration of the whole response."""
+        self._is_trusted = is_trusted
         self._failover = Failover((url, *others), is_on=fails_over)
         self._url = url
         self._transport = transport
@@ -218,9 +223,11 @@ class AsyncHttpxHttp:
         request, security = _secured(self._url, request, self._encryption)
         with _map_errors(self._url, request, timeout_s, security):
             async with self._pool(security).lease(timeout_s) as client:
-                response = _response(
-                    await client.request(**_call(self._url, request, timeout_s, security, self._failover))
-                )
+                call = _call(self._url, request, timeout_s, security, self._failover)
+                if self._is_trusted:
+                    response = _response(await client.request(**call))
+                else:
+                    response = await _bounded_response(client, call, timeout_s)
         self._encryption.learn(response.headers, is_verified=security.kind != "plain")
         return response
 
@@ -367,6 +374,22 @@ def _trusted() -> ssl.SSLContext:
 
 def _response(answer: httpx.Response) -> Response:
     return Response(status=answer.status_code, headers=_headers(answer), body=answer.content)
+
+
+async def _bounded_response(client: httpx.AsyncClient, call: dict[str, Any], timeout_s: float) -> Response:
+    """httpx's own timeout applies to each read, and it decompresses a body to any size."""
+    import asyncio
+
+    body, headers = bytearray(), call["headers"] | {"accept-encoding": "identity"}
+    try:
+        async with asyncio.timeout(timeout_s), client.stream(**call | {"headers": headers}) as answer:
+            async for part in answer.aiter_raw():
+                body += part
+                if len(body) > _UNTRUSTED_BYTES_MAX:
+                    raise httpx.ReadError("the response is too large")
+    except TimeoutError as error:
+        raise httpx.ReadTimeout("the response did not end in time") from error
+    return Response(status=answer.status_code, headers=_headers(answer), body=bytes(body))
 
 
 def _headers(answer: httpx.Response) -> Mapping[str, str]:

@@ -64,7 +64,7 @@ async def open_member(
 
     def connect(url: str) -> AsyncHttpxHttp:
         encryption = CoordinatorEncryption(url, keyring=lambda: keys.keyring, env=own_env)
-        return AsyncHttpxHttp(url, encryption=encryption, fails_over=False)
+        return AsyncHttpxHttp(url, encryption=encryption, fails_over=False, is_trusted=False)
 
     engine = CometEngine(program, home, chain, own, log)
     return ChainPorts(chain, key, engine, cache, await cache.open(SqliteJournal, log), connect)

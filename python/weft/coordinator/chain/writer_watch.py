@@ -13,7 +13,6 @@ from weft.coordinator.chain.writer import ChainPorts, ChainWriter
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator_client.call import ApiCall, as_request, parse
 from weft.coordinator_client.interfaces import AsyncHttp
-from weft.model.errors import WeftError
 from weft.model.ids import Term
 from weft.runtime.interfaces import Clock
 
@@ -95,7 +94,7 @@ class WriterWatch:
             self._links[member] = self._ports.connect(chain.members[member].address)
         try:
             state = parse(call, await self._links[member].send(as_request(call, "poll"), 2 * self._poll_ms / 1_000))
-        except WeftError:
+        except Exception:  # A hostile response can make a parser raise anything, such as `RecursionError`.
             return None
         return state if (state.chain_id, state.member) == (chain.chain_id, member) else None
 
