@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from enum import IntEnum
 from typing import Any, Final, TypeAlias
 
-from weft.cometbft.interface import Application
+from weft.cometbft.interface import BLOCK_TRANSACTIONS_MAX, Application
 
 Fields: TypeAlias = Sequence[tuple[int, int | bytes]]
 
@@ -49,7 +49,9 @@ class AbciService:
         try:
             while (message := await _read_message(reader)) is not None:
                 ((method, (body,)),) = decode(message).items()
-                response = encode([(method + 1, encode(await self._answer(method, decode(body))))])
+                # A proposal has room for ten million empty transactions, which come before its other fields.
+                request = decode(body, BLOCK_TRANSACTIONS_MAX + 1 if method == _Method.PROCESS_PROPOSAL else None)
+                response = encode([(method + 1, encode(await self._answer(method, request)))])
                 responses += _varint(len(response)), response
                 if method == _Method.FLUSH:
                     if not writer.is_closing():
@@ -95,11 +97,12 @@ def encode(fields: Fields) -> bytes:
     return b"".join(parts)
 
 
-def decode(message: bytes) -> dict[int, list[Any]]:
-    """The values of each field of a protobuf message."""
+def decode(message: bytes, count_max: int | None = None) -> dict[int, list[Any]]:
+    """The values of each field of a protobuf message, up to `count_max` in all."""
     fields: dict[int, list[Any]] = defaultdict(list)
-    offset = 0
-    while offset < len(message):
+    offset = count = 0
+    while offset < len(message) and count != count_max:
+        count += 1
         tag, offset = _read_varint(message, offset)
         value, offset = _read_varint(message, offset)
         assert tag & 7 in (_VARINT, _BYTES), "ABCI's requests have no fixed-width fields"

@@ -7,6 +7,8 @@ from weft.model.constants import MIB
 
 TRANSACTION_BYTES_MAX: Final = 4 * MIB
 BLOCK_BYTES_MAX: Final = 20 * MIB
+BLOCK_TRANSACTIONS_MAX: Final = 1_000
+"""An application must reject a longer proposal, because it may be shown only the beginning."""
 
 
 class Application(Protocol):

@@ -14,6 +14,7 @@ from weft.api.routes import ROUTES
 from weft.availability.layer import Layer
 from weft.availability.service import LogAvailability
 from weft.coordinator.chain.member import Member
+from weft.coordinator.chain.requests import spell_secret
 from weft.coordinator.chain.writer import ChainPorts, ChainWriter
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
@@ -80,7 +81,7 @@ from weft.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import AvailabilityPolicy, Role
 from weft.model.errors import Failed
 from weft.model.grant import http_token
-from weft.model.keyring import Keyring, secret_id
+from weft.model.keyring import Keyring, secret_id, serial_of
 from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Clock, Random
 from weft.runtime.restarting import Work, start_background
@@ -216,7 +217,7 @@ class Coordinator:
             self._log,
             self.metrics,
             name=self._name,
-            secret_id=lambda: secret_id(self.keys.keyring.newest),
+            secret_id=lambda: spell_secret(serial_of(self.keys.keyring.newest), secret_id(self.keys.keyring.newest)),
             queue_max=self._limits.queue_max,
             append_ms_max=self._limits.append_ms_max,
         )

@@ -121,11 +121,13 @@ class ChainApplication:
         """Decide a block again; returns the reason if it breaks the rules."""
         if self._last is not None and self._last[0] == block:
             return self._last[1]
+        if len(block) - 1 > len(self._chain.members):
+            return "it has more requests than the chain has members"
+        if sum(map(len, block[1:])) > REQUESTS_BYTES_MAX:
+            return "its requests are too large"
         requests = [request for transaction in block[1:] if (request := self._next_request(transaction)) is not None]
         if not requests or len({request.member for request in requests}) != len(block) - 1:
             return "it has no request, or one that is forged or repeated"
-        if sum(map(len, block[1:])) > REQUESTS_BYTES_MAX:
-            return "its requests are too large"
         try:
             at_ms, last_ms = _head_decoder.decode(block[0]).marks.at_ms, self._writer.marks.at_ms
         except (msgspec.DecodeError, UnicodeDecodeError):

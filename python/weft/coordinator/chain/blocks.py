@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from weft.coordinator.chain.requests import Request, Submitted
+from weft.coordinator.chain.requests import Request, Submitted, spell_secret
 from weft.coordinator.writer.deciding import PUBLISHER
 from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, spell_cause
 from weft.core.decision_context import CHANCE_BYTES, DecisionContext
@@ -180,13 +180,14 @@ class _Block:
         if not isinstance(event, RotationAdvanced):
             return
         recipients = {one.key for one in event.rotation.recipients if one.node_id is None}
+        secret = spell_secret(event.rotation.serial, event.rotation.secret_id)
         for member, marks in zip(members, self._marks.members, strict=True):
             if member.key not in recipients:
                 raise RotationRefused(
                     f"a rotation must include every member of the chain, and this one lacks {member.address}; start "
                     "that member, or found a new chain without it, with `weft chain found`"
                 )
-            if event.rotation.phase is not Phase.ACCEPT and marks.secret_id != event.rotation.secret_id:
+            if event.rotation.phase is not Phase.ACCEPT and marks.secret_id != secret:
                 raise Unavailable(f"{member.address} has not confirmed the new secret yet; try again", reason="busy")
 
     def _add(self, events: Sequence[Event], cause: str, actor: str | None) -> None:

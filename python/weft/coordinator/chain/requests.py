@@ -28,7 +28,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
     `nonce` tells the member whether that one was its own, and not an earlier process's. `attempt` makes the engines
     pass the request on again. `reign` is the term that began with the writer's election, as far as the member knows.
-    If it `complains` of that writer, its `process` stands for the next term. `secret_id` is of its newest secret.
+    If it `complains` of that writer, its `process` stands for the next term. `secret_id` names its newest secret,
+    as `spell_secret` does.
     """
 
     chain: str
@@ -39,7 +40,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     reign: Term
     process: Annotated[str, Meta(pattern=r"\A[ -~]{1,256}\Z")]
     complains: bool = False
-    secret_id: Annotated[str, Meta(max_length=32)] = ""
+    secret_id: Annotated[str, Meta(max_length=64)] = ""
     silent: frozenset[NodeId] = frozenset()
     commands: Annotated[tuple[Submitted, ...], Meta(max_length=BATCH_COMMANDS_MAX)] = ()
 
@@ -50,6 +51,11 @@ _decoder: Final = msgspec.msgpack.Decoder(Request)
 def chain_key(machine_key: SigningKey) -> SigningKey:
     """The same key, for requests."""
     return SigningKey(machine_key.secret[:SEED_BYTES], Domain.CHAIN)
+
+
+def spell_secret(serial: int, secret_id: str) -> str:
+    """A secret's name in a request. It has the serial number, because a member exits if the log has a higher one."""
+    return f"{serial}:{secret_id}"
 
 
 def sign_request(request: Request, key: SigningKey) -> bytes:
