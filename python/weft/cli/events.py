@@ -1,6 +1,7 @@
 """`weft events`: prints the log from any position, and optionally follows it."""
 
 import base64
+from collections.abc import Iterator
 
 import click
 import msgspec
@@ -8,21 +9,21 @@ import msgspec
 from weft.cli.clean_text import echo_json
 from weft.cli.connection import json_option, with_client
 from weft.client import Client, EventInfo, encode_event
-from weft.model.errors import ClusterNotFound
+from weft.model.errors import ClusterNotFound, PositionCompacted
 
 
 @click.command()
 @click.option(
-    "--from", "since", default="0", show_default=True, metavar="POSITION", help="Start after this position or event."
+    "--from", "since", metavar="POSITION", help="Start after this position or event; by default with the oldest event."
 )
 @click.option("--follow", "-f", is_flag=True, help="Keep running and print new events.")
 @with_client
 @json_option
-def events(since: str, follow: bool, client: Client, as_json: bool) -> None:
+def events(since: str | None, follow: bool, client: Client, as_json: bool) -> None:
     """Print the event log."""
     try:
         names = {} if as_json else _region_names(client)
-        for event in client.events(since, follow=follow):
+        for event in _from_oldest(client, follow) if since is None else client.events(since, follow=follow):
             if as_json:
                 echo_json(encode_event(event))
             else:
@@ -30,6 +31,20 @@ def events(since: str, follow: bool, client: Client, as_json: bool) -> None:
     except KeyboardInterrupt:
         # Ctrl-C is the normal way to end this command, not a failure.
         return
+
+
+def _from_oldest(client: Client, follow: bool) -> Iterator[EventInfo]:
+    """All events that the coordinator has. A trimmed log lacks the first ones, and so does that of a chain."""
+    has_begun = False
+    try:
+        for event in client.events("0", follow=follow):
+            has_begun = True
+            yield event
+    except PositionCompacted as error:
+        if has_begun:
+            raise
+        click.echo(f"the log starts at position {error.oldest}", err=True)
+        yield from client.events(str(error.oldest - 1), follow=follow)
 
 
 def _region_names(client: Client) -> dict[str, str]:

@@ -26,7 +26,7 @@ _PEERS_S: Final = 2.0
 _LINE_BYTES_MAX: Final = 500
 _HALTED: Final = b"CONSENSUS FAILURE"
 """After this line the process keeps running, but votes no more."""
-_CAUSES: Final = (_HALTED, b"panic", b"ERROR:")
+_CAUSES: Final = (_HALTED, b"panic", b"ERROR:", b"Error ")
 
 
 class CometEngine:

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import sqlite3
 import stat
 from contextlib import closing
@@ -175,3 +176,29 @@ def test_engine_is_private(chain, tmp_path):
             describe_failure=lambda: engine.log,
         )
         assert "wrong Block.Header.AppHash" not in engine.log, "it has received a block"
+
+
+@pytest.mark.long
+def test_engine_that_cannot_start_is_quoted(chain):
+    member = chain.members[0]
+    member.start()
+    member.kill()
+    next(member.directory.glob("chain/*/engine/data/priv_validator_state.json")).write_text("")
+    wait_until(lambda: not is_listening(member.engine_port))
+    member.launch()
+    assert member.end()[0] != 0
+    assert "cometbft keeps failing: Error reading PrivValidator state" in member.log
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@pytest.mark.long
+def test_events_begin_with_the_chain(chain):
+    chain.start()
+    register(chain.members[0], "first")
+    done = weft(chain.members[0], "events")
+    assert (done.returncode, "ObjectRegistered" in done.stdout) == (0, True), done.stderr
+    assert "the log starts at position 2" in weft(chain.members[0], "events", "--from", "0").stderr
