@@ -15,6 +15,7 @@ from weft import __version__, telemetry
 from weft.api.errors import STATUS, Family, envelope, status_of, status_of_class
 from weft.api.openapi import describe
 from weft.api.routes import ROUTES, Route
+from weft.coordinator.writer.follower_requests import FROM_STATE
 from weft.model.errors import LenderSilent, NodeNotFound, TimedOut, Unavailable, WeftError
 from weft.model.patterns import words_for
 from weft.serve.request import read_body
@@ -245,6 +246,11 @@ async def test_openapi_describes_every_route_and_status(client: ApiClient) -> No
         assert set(responses) == {str(route.status), *expected}
     named = set(re.findall(r'"#/components/schemas/(\w+)"', json.dumps(document)))
     assert named <= set(document["components"]["schemas"])
+
+
+def test_routes_that_a_follower_refuses_document_503() -> None:
+    statuses = {route.operation: {status_of_class(kind, route.family) for kind in route.outcomes} for route in ROUTES}
+    assert [name for name, found in statuses.items() if name not in FROM_STATE and 503 not in found] == []
 
 
 def lines_of(document: Any) -> str:

@@ -77,6 +77,7 @@ CACHES: Final[tuple[Route, ...]] = (
         path="/caches",
         summary="The caches, with their blocks, hits, misses and evictions.",
         reply=CacheList,
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="show_cache",

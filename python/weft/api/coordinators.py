@@ -8,6 +8,7 @@ from msgspec import Meta
 
 from weft.api.engine_nodes import PoolBody
 from weft.api.route import Route
+from weft.model import errors
 from weft.model.constants import COORDINATORS_MAX
 from weft.model.engine_pool import POOLS_MAX
 
@@ -65,6 +66,7 @@ COORDINATORS: Final[tuple[Route, ...]] = (
         summary="A follower tells the writer its address, which clients then use after a failover.",
         body=CoordinatorBody,
         reply=CoordinatorsReply,
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="report_coordinator_engines",
@@ -73,5 +75,6 @@ COORDINATORS: Final[tuple[Route, ...]] = (
         summary="A follower reports the engines that are registered on its machine, so that the writer uses them too.",
         body=CoordinatorEngines,
         reply=EnginesReply,
+        errors=(errors.NotTheWriter,),
     ),
 )

@@ -315,5 +315,6 @@ ENGINE_NODES: Final[tuple[Route, ...]] = (
         path="/engines",
         summary="All ready engines that an adapter is bound to.",
         reply=EngineList,
+        errors=(errors.NotTheWriter,),
     ),
 )

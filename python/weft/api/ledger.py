@@ -231,6 +231,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         summary="Request counts of the active layer.",
         family=Family.STORAGE,
         reply=DaMetrics,
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="show_da_routing",
@@ -239,6 +240,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         summary="The active layer, and which layers are healthy.",
         family=Family.STORAGE,
         reply=DaRouting,
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="show_fallback_status",
@@ -247,6 +249,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         summary="Whether a fallback is in use, and why.",
         family=Family.STORAGE,
         reply=FallbackStatus,
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="list_fallback_pending",
@@ -255,6 +258,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         summary="Blobs not confirmed in the primary, oldest first, up to 1000.",
         family=Family.STORAGE,
         reply=list[PendingInfo],
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="reconcile",
@@ -300,6 +304,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         path="/ledger",
         summary="How far the log is committed and available, and every layer.",
         reply=LedgerInfo,
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="list_pending",
@@ -308,6 +313,6 @@ LEDGER: Final[tuple[Route, ...]] = (
         summary="One page of the pending blobs, or only of the stuck ones.",
         query=PendingQuery,
         reply=PendingLines,
-        errors=(errors.InvalidField,),
+        errors=(errors.InvalidField, errors.NotTheWriter),
     ),
 )

@@ -285,6 +285,7 @@ NODES: Final[tuple[Route, ...]] = (
         summary="The last reported load of a node; found is false if there is none.",
         family=Family.STORAGE,
         reply=StatsInfo,
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="take_node_stats",
@@ -294,7 +295,7 @@ NODES: Final[tuple[Route, ...]] = (
         family=Family.STORAGE,
         body=StatsBody,
         reply=StatsTaken,
-        errors=(errors.NodeNotFound,),
+        errors=(errors.NodeNotFound, errors.NotTheWriter),
     ),
     Route(
         operation="drain_node",
@@ -314,7 +315,7 @@ NODES: Final[tuple[Route, ...]] = (
         path="/nodes/{node_id}/memory",
         summary="A node's region memory, how much of it can be migrated, and what is lost if the node fails.",
         reply=NodeMemoryInfo,
-        errors=NODE_ERRORS,
+        errors=(*NODE_ERRORS, errors.NotTheWriter),
     ),
     Route(
         operation="check_admission",

@@ -162,6 +162,6 @@ OBJECTS: Final[tuple[Route, ...]] = (
         summary="The nodes that should store an object.",
         query=TargetsQuery,
         reply=ObjectTargets,
-        errors=(errors.ObjectNotFound,),
+        errors=(errors.ObjectNotFound, errors.NotTheWriter),
     ),
 )

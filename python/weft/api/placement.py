@@ -176,7 +176,7 @@ PLACEMENT: Final[tuple[Route, ...]] = (
         body=WorkloadBody,
         query=ExplainQuery,
         reply=Scheduled,
-        errors=(errors.NoSuitableNode,),
+        errors=(errors.NoSuitableNode, errors.NotTheWriter),
     ),
     Route(
         operation="configure_scheduler",
@@ -221,7 +221,7 @@ PLACEMENT: Final[tuple[Route, ...]] = (
         summary="A job's slot; WORKER_RESET if the job was lost with its node.",
         family=Family.POOLS,
         reply=JobPlaced,
-        errors=(errors.PlacementNotFound, errors.WorkerReset),
+        errors=(errors.PlacementNotFound, errors.WorkerReset, errors.NotTheWriter),
     ),
     Route(
         operation="renew_job",
@@ -239,7 +239,7 @@ PLACEMENT: Final[tuple[Route, ...]] = (
         summary="Finish a job and free its slot. Idempotent.",
         family=Family.POOLS,
         status=204,
-        errors=(errors.PlacementNotFound,),
+        errors=(errors.PlacementNotFound, errors.NotTheWriter),
     ),
     Route(
         operation="show_availability",

@@ -433,7 +433,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         summary="Renew an attachment's lease.",
         body=EmptyBody,
         reply=GrantRenewed,
-        errors=(*REGION_ERRORS, errors.AttachmentNotFound),
+        errors=(*REGION_ERRORS, errors.AttachmentNotFound, errors.NotTheWriter),
     ),
     Route(
         operation="tell_faults",
@@ -442,7 +442,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         summary="Report the page faults of an attachment.",
         body=FaultsBody,
         reply=FaultsTaken,
-        errors=(*REGION_ERRORS, errors.AttachmentNotFound),
+        errors=(*REGION_ERRORS, errors.AttachmentNotFound, errors.NotTheWriter),
     ),
     Route(
         operation="tell_refusals",

@@ -76,7 +76,7 @@ STATE: Final[tuple[Route, ...]] = (
         path="/state/snapshot",
         summary="Take a snapshot now, and store it in the layers.",
         reply=SnapshotTaken,
-        errors=(errors.NoSnapshots, errors.SnapshotFailed),
+        errors=(errors.NoSnapshots, errors.SnapshotFailed, errors.NotTheWriter),
         takes_ms=LONG_REQUEST_MS_MAX,
     ),
     Route(
