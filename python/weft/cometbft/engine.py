@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import os
 import signal
 from functools import partial
@@ -14,6 +15,7 @@ from weft.cometbft.home import ABCI_SOCKET, RPC_SOCKET, node_id, peer_address
 from weft.cometbft.interface import Application
 from weft.model.chain import Chain, ChainMember
 from weft.model.errors import Failed
+from weft.model.remedy import with_remedy
 from weft.runtime.child_process import end_with_parent
 from weft.telemetry import Log
 
@@ -85,13 +87,18 @@ class CometEngine:
             cause = await self._run_once()
             failures = 1 if now_s() - began_s > _STEADY_S else failures + 1
             if failures == _STARTS_MAX:
-                raise Failed(
-                    f"cometbft keeps failing: {cause}. If its data is damaged, delete {self._home}; this member then "
-                    "fetches the chain from the others"
-                )
+                raise Failed(self._explain(cause))
             self._log.warning("cometbft exited, and is restarted", reason=cause)
             await self._finish_calls()
             await asyncio.sleep(_RESTART_S)
+
+    def _explain(self, cause: str) -> str:
+        failure = f"cometbft keeps failing: {cause}"
+        for number in (errno.ENOSPC, errno.EDQUOT):
+            if os.strerror(number).lower() in cause:
+                return with_remedy(failure, number, ends=True)
+        remedy = f"delete {self._home}; this member then fetches the chain from the others"
+        return f"{failure}. If its data is damaged, {remedy}"
 
     async def _run_once(self) -> str:
         """Run the process until it fails; returns why. It is always killed, since it must survive a crash anyway."""
