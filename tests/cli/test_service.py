@@ -10,6 +10,7 @@ from weft import config
 from weft.cli import service
 from weft.cli.__main__ import weft
 from weft.cli.service import SETTINGS_FILE, UNIT
+from weft.cometbft.program import find_program
 
 
 @pytest.fixture
@@ -84,3 +85,14 @@ def test_unit_returns_to_cluster_and_waits_for_disk(tmp_path: Path) -> None:
     unit = service.unit(tmp_path)
     assert "up --foreground --again\n" in unit
     assert f'RequiresMountsFor="{tmp_path}"\n' in unit
+
+
+def test_member_of_a_chain_remembers_its_engine_for_the_service(
+    systemctl: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (program := tmp_path / "bin" / "cometbft").write_text("#!/bin/sh\necho 0.38.26\n")
+    program.chmod(0o700)
+    monkeypatch.setenv("WEFT_CHAIN", "chain.json")
+    assert install().exit_code == 0
+    monkeypatch.setenv("PATH", "/nowhere")
+    assert find_program(config.data_directory(os.environ)) == str(program)

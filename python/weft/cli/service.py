@@ -23,6 +23,8 @@ from weft.cli.up.joining import Flags, check_invitation, is_here, parse_flags, r
 from weft.cli.up.leaving import keep_region_memory, leave_cluster
 from weft.cli.up.lock import running_node, running_pid
 from weft.cli.up.rejoining import readmit
+from weft.cometbft.program import find_program
+from weft.config.chain import is_member
 from weft.model.errors import Misconfigured
 
 UNIT: Final = "weft.service"
@@ -54,6 +56,8 @@ def install(
         invited = parse_flags(flags)
         # Without systemd, this fails before anything has changed.
         _systemctl("daemon-reload")
+        if invited is None and is_member(os.environ, directory):
+            find_program(directory)
         if invited is not None:
             readmit(directory, invited, name)
         if config.read_machine(directory) is None:

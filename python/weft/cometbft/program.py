@@ -1,11 +1,15 @@
 """Finds the `cometbft` program, and checks its version."""
 
+import os
 import re
 import shutil
 import subprocess
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from weft.model.errors import Misconfigured
+from weft.runtime.files import replace_file
 
 PINNED: Final = "v0.38.27"
 """Not `latest`, which is an older release of another series."""
@@ -13,12 +17,30 @@ INSTALL: Final = f"CGO_ENABLED=0 go install github.com/cometbft/cometbft/cmd/com
 _PATCH_MIN: Final = 26
 """What the pinned release reports. Another minor version may need a new chain."""
 _VERSION_S: Final = 20.0
+_NOTE: Final = "chain/program"
 
 
-def find_program() -> str:
-    """The path of a usable `cometbft`. Raises `Misconfigured` with the command that installs it."""
+def find_program(directory: Path | None = None) -> str:
+    """The path of a usable `cometbft`. Raises `Misconfigured` with the command that installs it.
+
+    A data `directory` remembers the path for processes whose PATH lacks it, such as a service.
+    """
+    noted = None
+    if directory is not None:
+        with suppress(OSError):
+            noted = os.fsdecode((directory / _NOTE).read_bytes())
+    path = _usable(shutil.which("cometbft") or (noted and shutil.which(noted)) or None)
+    if directory is not None and path != noted:
+        with suppress(OSError):  # The member's own files then fail too, with the cause.
+            for folder in (directory, (directory / _NOTE).parent):
+                folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            replace_file(directory / _NOTE, os.fsencode(path))
+    return path
+
+
+def _usable(path: str | None) -> str:
     remedy = f"install it with `{INSTALL}`, and add ~/go/bin to PATH"
-    if (path := shutil.which("cometbft")) is None:
+    if path is None:
         raise Misconfigured(f"a chain needs the program cometbft, which is not on the PATH; {remedy}", variable="PATH")
     try:
         done = subprocess.run([path, "version"], capture_output=True, timeout=_VERSION_S, env={}, check=False)  # noqa: S603
@@ -30,4 +52,4 @@ def find_program() -> str:
             f"{path} reports version {version[:40]!r}, and a chain needs 0.38.{_PATCH_MIN} or a later 0.38; {remedy}",
             variable="PATH",
         )
-    return path
+    return str(Path(path).absolute())

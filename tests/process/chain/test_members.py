@@ -202,3 +202,15 @@ def test_events_begin_with_the_chain(chain):
     done = weft(chain.members[0], "events")
     assert (done.returncode, "ObjectRegistered" in done.stdout) == (0, True), done.stderr
     assert "the log starts at position 2" in weft(chain.members[0], "events", "--from", "0").stderr
+
+
+@pytest.mark.long
+def test_member_finds_its_engine_without_the_path(chain):
+    """As after a reboot, when systemd starts it."""
+    chain.start()
+    member = chain.members[0]
+    member.kill()
+    wait_until(lambda: not is_listening(member.engine_port))
+    member.env["PATH"] = "/nowhere"
+    member.start()
+    register(member, "after-a-reboot")

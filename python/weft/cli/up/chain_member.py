@@ -29,7 +29,7 @@ def become_member(directory: Path, flags: Flags, pid: int | None) -> None:
     if flags.port not in (None, port):
         raise CommandFailed(f"the chain file gives this member port {port}; omit --port")
     if chain != stored_chain(directory):
-        find_program()
+        find_program(directory)
         run_offline(directory, pid, "--join-chain")
     os.environ.pop(VARIABLE, None)  # The data directory has a copy now, and the file may be deleted.
     settings = config.read_machine(directory) or config.MachineSettings()

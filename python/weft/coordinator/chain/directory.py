@@ -1,6 +1,7 @@
 """A member's files in its data directory, from which `open_member` makes its ports.
 
 chain.json                the chain file
+chain/program             where `cometbft` was last found
 chain/ID/engine/          CometBFT's home, with the blocks, and Weft's checkpoint
 chain/ID/cache/           the journal and the snapshots
 """
@@ -52,7 +53,7 @@ async def open_member(
     chain: Chain, own: ChainMember, directory: Path, keys: ClusterKeys, env: Mapping[str, str], log: Log
 ) -> ChainPorts:
     """Prepare the engine, and load the cache. The caller has locked the directory. Raises `Misconfigured`."""
-    program, key, home = find_program(), member_key(directory), _home(chain, directory)
+    program, key, home = find_program(directory), member_key(directory), _home(chain, directory)
     _check_port(own)
     adopt_chain(chain, directory, keys.publisher)
     try:
