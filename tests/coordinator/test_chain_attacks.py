@@ -3,19 +3,22 @@
 import asyncio
 from contextlib import closing
 
+import httpx
 import pytest
 from msgspec.structs import replace
 
-from tests.coordinator.test_chain_fuzzing import commit_as_writer
+from tests.coordinator.test_chain_fuzzing import commit_as_writer, get
 from weft.api.secret import RotationOrder
 from weft.cometbft import abci
 from weft.coordinator.chain import application
 from weft.coordinator.chain.requests import Submitted
+from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.core.access import access_of
 from weft.keys.messages import as_signed, sign
 from weft.model.access import Recipient, Rotation
 from weft.model.commands import AdvanceRotation
 from weft.model.digest_encoding import canonical_bytes
+from weft.model.errors import Disconnected
 from weft.model.keyring import Phase, secret_id
 from weft.receipts import SEED_BYTES, Domain, SigningKey
 from weft.testing import Cluster
@@ -75,3 +78,15 @@ def test_block_of_many_transactions_is_rejected_unread(cluster, monkeypatch):
     assert service._application._rejected.values[()] == 1
     assert len(calls) < 3_000
     assert "open_request" not in calls
+
+
+async def test_response_of_another_member_is_read_only_up_to_a_limit():
+    async def flood():
+        for _ in range(64):
+            yield bytes(1 << 20)
+
+    transport = httpx.MockTransport(lambda _: httpx.Response(200, content=flood()))
+    http = AsyncHttpxHttp("http://127.0.0.1:1", transport=transport, fails_over=False, is_trusted=False)
+    with pytest.raises(Disconnected):
+        await http.send(get("/health"), 30)
+    await http.close()
