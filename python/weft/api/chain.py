@@ -29,7 +29,7 @@ class ChainStatus(msgspec.Struct, frozen=True, kw_only=True):
     failures_left: int
 
 
-class ChainPoll(msgspec.Struct, frozen=True, kw_only=True):
+class ChainPoll(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A member waits for another to reach `height`. It `supports` the writer that was elected for this term."""
 
     member: Count
