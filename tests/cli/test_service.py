@@ -9,8 +9,10 @@ from click.testing import CliRunner, Result
 from weft import config
 from weft.cli import service
 from weft.cli.__main__ import weft
+from weft.cli.chain import found
 from weft.cli.service import SETTINGS_FILE, UNIT
 from weft.cometbft.program import find_program
+from weft.keys.machine_key import open_machine_key
 
 
 @pytest.fixture
@@ -92,7 +94,12 @@ def test_member_of_a_chain_remembers_its_engine_for_the_service(
 ) -> None:
     (program := tmp_path / "bin" / "cometbft").write_text("#!/bin/sh\necho 0.38.26\n")
     program.chmod(0o700)
-    monkeypatch.setenv("WEFT_CHAIN", "chain.json")
+    directory = config.data_directory(os.environ)
+    keys = [open_machine_key(one).public.hex() for one in (directory, tmp_path / "b", tmp_path / "c", tmp_path / "d")]
+    members = [f"{key}@host{number}" for number, key in enumerate(keys)]
+    assert CliRunner().invoke(found, [str(tmp_path / "file"), *members]).exit_code == 0
+    monkeypatch.setenv("WEFT_CHAIN", str(tmp_path / "file"))
     assert install().exit_code == 0
+    assert "WEFT_CHAIN" not in (directory / service.SETTINGS_FILE).read_text(), "the file may be deleted or outdated"
     monkeypatch.setenv("PATH", "/nowhere")
     assert find_program(config.data_directory(os.environ)) == str(program)

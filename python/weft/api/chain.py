@@ -7,17 +7,23 @@ import msgspec
 from weft.api.fields import Count
 from weft.api.route import Route
 from weft.model import errors
+from weft.model.access import Hex
+from weft.model.digest_encoding import canonical_bytes
 
 MemberRole: TypeAlias = Literal["writer", "follower", "catching up", "disconnected", "offline"]
 
 
 class MemberInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """A member, with the fingerprint of its key. One is `disconnected` while its consensus engine reaches no other."""
+    """A member, with the fingerprint of its key, and whether it has logged a complaint of the writer.
+
+    One is `disconnected` while its consensus engine reaches no other.
+    """
 
     address: str
     key: str
     role: MemberRole
     height: int | None
+    complains: bool
 
 
 class ChainStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,9 +54,18 @@ class MemberState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ComplaintBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The term whose writer is to be replaced. A complaint of an earlier writer changes nothing."""
+    """The term whose writer is to be replaced. A complaint of an earlier writer changes nothing.
+
+    `signature` is by the key of the member that gets it. With the token alone, one member could order all complaints.
+    """
 
     term: Count
+    signature: Hex
+
+
+def complaint_message(chain_id: str, term: int) -> bytes:
+    """What is signed for a `ComplaintBody`."""
+    return canonical_bytes(("Complaint", chain_id, term))
 
 
 CHAIN: Final[tuple[Route, ...]] = (
@@ -79,6 +94,6 @@ CHAIN: Final[tuple[Route, ...]] = (
         summary="Have this member vote to replace the writer, as `weft chain replace-writer` does.",
         body=ComplaintBody,
         reply=MemberState,
-        errors=(errors.ChainNotFound,),
+        errors=(errors.ChainNotFound, errors.BadSignature),
     ),
 )

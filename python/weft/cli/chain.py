@@ -3,28 +3,25 @@
 import os
 import socket
 import time
-from contextlib import suppress
 from typing import Final
 
 import click
 
 from weft import config
-from weft.api.chain import ChainStatus
-from weft.cli.connection import with_client
+from weft.api.chain import complaint_message
 from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.output import format_count
 from weft.cli.up.chain_member import run_offline
 from weft.cli.up.lock import running_pid
 from weft.cli.up.restarting import request_coordinator
 from weft.client import Client
-from weft.config.chain import spell_member
+from weft.config.chain import spell_member, stored_chain
 from weft.dataplane.own_address import own_address
-from weft.keys.machine_key import open_machine_key
-from weft.model.chain import ENGINE_PORT
-from weft.model.errors import Failed
+from weft.keys.machine_key import open_machine_key, read_machine_key
+from weft.model.chain import ENGINE_PORT, Chain
 
 _PORT: Final = click.IntRange(1, 65_535)
 _REPLACE_S: Final = 20.0
-_ASK_S: Final = 2.0
 
 
 @click.group()
@@ -75,25 +72,32 @@ def pause() -> None:
 
 
 @chain.command()
-@with_client
-def replace_writer(client: Client) -> None:
-    """Have the members elect another writer, as when the current one gives wrong answers.
+def replace_writer() -> None:
+    """Vote to replace the writer, as when it gives wrong answers. Run this on more members than may fail.
 
     The writer receives the heartbeats. An unresponsive one is replaced automatically.
     """
-    before = client.show_chain()
-    for member in before.members:
-        with suppress(Failed), Client(member.address, timeout=_ASK_S) as other:
-            other.complain_of_writer(term=before.term)
+    with failures_as_sentences():
+        directory = config.data_directory(os.environ)
+        found, machine_key = stored_chain(directory), read_machine_key(directory)
+        if found is None or machine_key is None or (index := found.index_of(machine_key.public.hex())) is None:
+            raise CommandFailed("this machine is not a member of a chain; run this on the members' machines")
+        with Client(found.members[index].address) as client:
+            term = client.show_chain().term
+            client.complain_of_writer(
+                term=term, signature=machine_key.sign(complaint_message(found.chain_id, term)).hex()
+            )
+            click.echo(_await_vote(client, found, index, term))
+
+
+def _await_vote(client: Client, found: Chain, index: int, term: int) -> str:
     ends_s = time.monotonic() + _REPLACE_S
     while time.monotonic() < ends_s:
         now = client.show_chain()
-        if (writer := _writer_of(now)) not in (None, _writer_of(before)):
-            click.echo(f"{writer} is the writer now")
-            return
+        if now.members[index].complains:
+            missing = found.faults_max + 1 - sum(member.complains for member in now.members)
+            return f"this member has voted; run the same command on {format_count(missing, 'other member')}"
+        if now.term > term and (writer := next((one for one in now.members if one.role == "writer"), None)):
+            return f"{writer.address} is the writer now"
         time.sleep(0.2)
-    raise CommandFailed(f"the writer was not replaced within {_REPLACE_S:.0f} s; `weft status` shows the members")
-
-
-def _writer_of(status: ChainStatus) -> str | None:
-    return next((member.address for member in status.members if member.role == "writer"), None)
+    raise CommandFailed(f"the vote was not logged within {_REPLACE_S:.0f} s; `weft status` shows the members")

@@ -18,6 +18,7 @@ import click
 from weft import config
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.up.background import DOWN_S, stop_running
+from weft.cli.up.chain_member import become_member
 from weft.cli.up.command import start_in_background, up_options, warn_of_first_start
 from weft.cli.up.joining import Flags, check_invitation, is_here, parse_flags, remembered
 from weft.cli.up.leaving import keep_region_memory, leave_cluster
@@ -70,6 +71,7 @@ def install(
             if was_running:
                 click.echo("stopping the running `weft up`; the service replaces it")
                 stop_running(directory, click.echo)
+            become_member(directory, flags, None)
             with remembered(directory, flags, invited):
                 _write_settings(directory)
                 _write(path, unit(directory).encode(), mode=0o644)

@@ -34,7 +34,9 @@ from weft.model.url_redaction import redact
 from weft.runtime.closing import Closeable
 
 _CLOSED: Final = "the client was closed while it streamed events; keep it open until the iteration ends"
-_ABOUT_ONE_COORDINATOR: Final = frozenset({"show_health", "show_metrics", "show_state", "rebuild_state"})
+_ABOUT_ONE_COORDINATOR: Final = frozenset(
+    {"show_health", "show_metrics", "show_state", "rebuild_state", "complain_of_writer"}
+)
 """A client that was given a single URL sends these only there, as a program that monitors each coordinator expects."""
 
 

@@ -16,6 +16,7 @@ from harness.ports import free_port
 from harness.processes import ROOT
 from harness.waiting import wait_until
 from tests.process.chain.conftest import register, sizes, weft
+from weft.model.errors import BadSignature
 
 
 def test_writes_survive_a_killed_writer_and_a_wiped_member(chain):
@@ -73,7 +74,12 @@ def test_hung_or_distrusted_writer_is_replaced(chain):
     hung.child.send_signal(signal.SIGCONT)
     chain.await_all()
     assert chain.writer() is second
-    done = weft(hung, "chain", "replace-writer")
+    first, last = [member for member in chain.members if member is not second][:2]
+    order = {"term": second.ask("/chain").json()["term"], "signature": "00" * 64}
+    assert first.ask("/chain/complaints", order).json()["code"] == BadSignature.code, "the token is not enough"
+    assert "run the same command on 1 other member" in weft(first, "chain", "replace-writer").stdout
+    assert chain.writer() is second
+    done = weft(last, "chain", "replace-writer")
     assert done.stdout == f"{chain.writer().url} is the writer now\n", done.stderr
     assert chain.writer() is not second
     chain.agreed_state()

@@ -84,9 +84,7 @@ def _request(pid: int, request: _Request) -> None:
             channel.send(request, _MESSAGE_S)
             failure = (reply := channel.receive(_Reply, _RESTART_S)).failure
             if request.coordinator is not None and not reply.knows_chains:
-                failure = (
-                    "`weft up` is of version 0.4, and cannot change to a chain; run `weft down` first"
-                )
+                failure = "`weft up` is of version 0.4, and cannot change to a chain; run `weft down` first"
     except ConnectionRefusedError:
         failure = (
             "the running Weft is of version 0.3 or earlier, and cannot restart with its memory; run `weft down`, then "

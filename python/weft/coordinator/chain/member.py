@@ -4,11 +4,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from weft.api.chain import ChainStatus, MemberInfo, MemberRole, MemberState
+from weft.api.chain import ChainStatus, ComplaintBody, MemberInfo, MemberRole, MemberState, complaint_message
 from weft.coordinator.chain.application import ChainApplication
 from weft.coordinator.chain.writer import ChainPorts, ChainWriter
 from weft.coordinator.chain.writer_watch import WriterWatch
 from weft.model.access import fingerprint
+from weft.receipts import Domain, verify
 from weft.runtime.interfaces import Clock
 from weft.telemetry import Log, Metrics
 
@@ -78,6 +79,13 @@ class Member:
             return f"writes fail because fewer than {chain.quorum} of the chain's {len(chain.members)} members work"
         return None
 
+    def order_complaint(self, order: ComplaintBody) -> MemberState:
+        """Complain of the writer, as an operator of this machine has ordered. Raises `BadSignature`."""
+        message = complaint_message(self._ports.chain.chain_id, order.term)
+        verify(self._ports.key.public, Domain.MACHINE, message, bytes.fromhex(order.signature))
+        self.watch.order_complaint(order.term)
+        return self.watch.state()
+
     async def describe(self) -> ChainStatus:
         """Ask all members for their state now."""
         chain, own = self._ports.chain, self.watch.state()
@@ -95,8 +103,9 @@ class Member:
                 key=fingerprint(member.key),
                 role=_role(state, reached),
                 height=None if state is None else state.height,
+                complains=bool(marks.complainant),
             )
-            for member, state in zip(chain.members, states, strict=True)
+            for member, state, marks in zip(chain.members, states, self._writer.marks.members, strict=True)
         ]
         working = sum(member.role in ("writer", "follower") for member in members)
         return ChainStatus(

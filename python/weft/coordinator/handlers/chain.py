@@ -24,9 +24,7 @@ class ChainHandlers:
 
     async def complain_of_writer(self, call: Call) -> MemberState:
         """POST /chain/complaints."""
-        watch = self._existing().watch
-        watch.order_complaint(call.body.term)
-        return watch.state()
+        return self._existing().order_complaint(call.body)
 
     def _existing(self) -> Member:
         if self._member is None:
