@@ -3,88 +3,22 @@
 //! Each argument is `NAME=PATH`, a trace from `benches/far/orders.py`: page numbers of 64 bits, with the highest bit set if the page
 //! is freed. Half of its peak is local. Without arguments, this replays gathers, and fails if readahead does not help one.
 
+#[path = "../tests/replay/replay.rs"]
+mod replay;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use weft_run_policy::{Event, Job, Location, Pages, Plan, Sector, SlotId, SpaceId};
+use replay::Replay;
+use weft_run_policy::{Event, Pages};
 
 const FREED: u64 = 1 << 63;
 const GATHER_FAULTS_MAX: f64 = 0.25;
 
-#[derive(Default)]
-struct Counts {
-    faults: u64,
-    installs: u64,
-    pages: u64,
-    /// Those that were touched before their eviction.
-    used: u64,
-}
-
-struct Replay {
-    job: Job,
-    id: SpaceId,
-    /// All evicted pages share it.
-    slot: SlotId,
-    /// By block, the resident pages that were not touched yet.
-    untouched: BTreeMap<u32, u64>,
-    new: Counts,
-    fetched: Counts,
-}
-
-impl Replay {
-    fn new(limit: u64) -> Self {
-        let (mut job, (untouched, new, fetched)) = (Job::new(limit), Default::default());
-        let id = job.add_space();
-        job.space_mut(id).registered.insert(0..1 << 36);
-        let slot = job.slots.insert(0, |_| Location::Remote { sector: Sector(0), offset: 0, len: 0 });
-        Self { job, id, slot, untouched, new, fetched }
-    }
-
-    fn touch(&mut self, page: u64) {
-        let one = Pages::one(page);
-        if self.job.space(self.id).block(one.block).resident & one.bits == 0 {
-            self.make_room();
-            self.fault(page);
-        }
-        let untouched = self.untouched.entry(one.block).or_default();
-        let is_new = self.job.space(self.id).block(one.block).stored & one.bits == 0;
-        *if is_new { &mut self.new.used } else { &mut self.fetched.used } += one.and(*untouched).count();
-        *untouched &= !one.bits;
-    }
-
-    fn fault(&mut self, page: u64) {
-        let (counts, installs, wanted) = match self.job.plan(self.id, page, true).expect("it may overdraw") {
-            Plan::Zero(pages) => (&mut self.new, 1, Pages::of(pages).collect()),
-            Plan::Fetch(wanted) => {
-                (&mut self.fetched, wanted.iter().map(|pages| pages.and(!(pages.bits << 1)).count()).sum(), wanted)
-            }
-        };
-        counts.faults += 1;
-        counts.installs += installs;
-        for pages in wanted {
-            counts.pages += pages.count();
-            *self.untouched.entry(pages.block).or_default() |= pages.bits;
-            self.job.installed(self.id, pages, true);
-        }
-    }
-
-    /// Traces do not tell writes, so only new pages count as dirty.
-    fn make_room(&mut self) {
-        while self.job.is_short()
-            && let Some(victim) = self.job.next_victim(self.id)
-        {
-            let (stored, mut content) = (self.job.space(self.id).block(victim.block).stored, [None; 64]);
-            let filled = victim.and(stored | !self.untouched[&victim.block]);
-            filled.indices().for_each(|index| content[index] = Some(self.job.slots.acquire(self.slot)));
-            self.job.evicted_from(self.id, victim, victim.bits, &content, filled.bits & !stored != 0);
-        }
-    }
-
-    fn print(&self, name: &str) {
-        let cells = [&self.new, &self.fetched].map(|it| [it.faults, it.installs, it.pages, it.pages - it.used]);
-        let cells = cells.into_iter().flatten().chain([self.job.evictions()]);
-        println!("{name:<20}{}", cells.map(|count| format!("{:>9.1}", count as f64 / 1e3)).collect::<String>());
-    }
+fn print(replay: &Replay, name: &str) {
+    let cells = [&replay.new, &replay.fetched].map(|it| [it.faults, it.installs, it.pages, it.pages - it.used]);
+    let cells = cells.into_iter().flatten().chain([replay.job.evictions()]);
+    println!("{name:<20}{}", cells.map(|count| format!("{:>9.1}", count as f64 / 1e3)).collect::<String>());
 }
 
 fn replay_trace(name: &str, path: &str) {
@@ -105,7 +39,7 @@ fn replay_trace(name: &str, path: &str) {
             None => replay.touch(entry),
         }
     }
-    replay.print(name);
+    print(&replay, name);
 }
 
 /// Fills four columns with room for two, and then reads one that was evicted at random. Returns the faults for each fetched page
@@ -118,7 +52,7 @@ fn replay_gather(mib: u64) -> f64 {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         replay.touch((random >> 32) % pages);
     }
-    replay.print(&format!("gather, {mib} MiB"));
+    print(&replay, &format!("gather, {mib} MiB"));
     replay.fetched.faults as f64 / replay.fetched.used.min(pages) as f64
 }
 

@@ -1,0 +1,102 @@
+//! Hot sets stay local: the policy's faults and fetched pages, against the misses of an exact LRU of the same size.
+
+mod replay;
+
+use std::collections::VecDeque;
+
+use replay::Replay;
+
+/// 384 MiB, half of it local.
+const PAGES: u64 = 98_304;
+const LIMIT: u64 = PAGES / 2;
+const HOT: u64 = PAGES / 4;
+
+/// The `step`th number of a random sequence.
+fn random(step: u64, sequence: u64) -> u64 {
+    let mixed = (step << 3 | sequence).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (mixed ^ mixed >> 31).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 16
+}
+
+/// One read in 200 goes anywhere, and the others to `hot(number, step)`, for a random number below `HOT`.
+fn with_hot_set(hot: impl Fn(u64, u64) -> u64) -> Vec<u64> {
+    let page = |step| if step % 200 == 0 { random(step, 1) % PAGES } else { hot(random(step, 0) % HOT, step) };
+    (0..12_000_000).map(page).collect()
+}
+
+/// After all pages were written in order. Like the pager, it leaves a reserve free.
+fn lru_misses(trace: &[u64]) -> u64 {
+    let (mut used_at, mut order, mut misses) = (vec![None; PAGES as usize], VecDeque::new(), 0);
+    let mut resident = 0;
+    for (time, page) in (0..PAGES).chain(trace.iter().copied()).enumerate() {
+        if used_at[page as usize].replace(time).is_none() {
+            misses += 1;
+            resident += 1;
+        }
+        order.push_back((page, time));
+        while resident > LIMIT - 1_024 {
+            let (oldest, time) = order.pop_front().expect("a page is resident");
+            resident -= u64::from(used_at[oldest as usize].take_if(|last| *last == time).is_some());
+        }
+    }
+    misses - PAGES
+}
+
+/// Faults and fetched pages for each miss of LRU.
+fn compare(name: &str, trace: &[u64]) -> (f64, f64) {
+    let mut replay = Replay::new(LIMIT);
+    (0..PAGES).chain(trace.iter().copied()).for_each(|page| replay.touch(page));
+    let misses = lru_misses(trace) as f64;
+    let ratios = (replay.fetched.faults as f64 / misses, replay.fetched.pages as f64 / misses);
+    println!("{name:<12} {misses:>8} misses; {:.2} faults and {:.2} pages for each", ratios.0, ratios.1);
+    ratios
+}
+
+fn assert_stays_local(name: &str, trace: &[u64]) {
+    let (faults, pages) = compare(name, trace);
+    assert!(faults <= 2.0 && pages <= 3.0, "{faults} faults and {pages} pages for each miss");
+}
+
+#[test]
+fn contiguous_hot_set() {
+    assert_stays_local("contiguous", &with_hot_set(|number, _| PAGES / 2 + number));
+}
+
+#[test]
+fn hot_set_with_a_stride() {
+    assert_stays_local("stride", &with_hot_set(|number, _| number * 4));
+}
+
+#[test]
+fn hot_pages_at_random_places() {
+    assert_stays_local("scattered", &with_hot_set(|number, _| random(number, 2) % PAGES));
+}
+
+#[test]
+fn hot_records_of_several_pages() {
+    assert_stays_local("records", &with_hot_set(|number, _| (random(number / 6, 2) + number % 6) % PAGES));
+}
+
+#[test]
+fn strided_hot_set_that_moves() {
+    let (faults, pages) =
+        compare("moving", &with_hot_set(|number, step| (step / 3_000_000 * 30_001 + number * 2) % PAGES));
+    assert!(faults <= 2.0 && pages <= 4.0, "{faults} faults and {pages} pages for each miss");
+}
+
+#[test]
+fn popularity_that_falls_with_rank() {
+    let rank = |step| (PAGES as f64).powf((random(step, 0) % 1_000_000) as f64 / 1e6) as u64;
+    assert_stays_local("zipf", &(0..1_000_000).map(|step| rank(step) * 40_507 % PAGES).collect::<Vec<_>>());
+}
+
+#[test]
+fn scan_with_look_ups_keeps_its_readahead() {
+    let page = |step| if step % 5 == 0 { HOT + step / 5 % (PAGES - HOT) } else { random(step, 0) % HOT };
+    let (faults, pages) = compare("join", &(0..5 * 4 * (PAGES - HOT)).map(page).collect::<Vec<_>>());
+    assert!(faults <= 0.1 && pages <= 1.5, "{faults} faults and {pages} pages for each miss");
+}
+
+#[test]
+fn uniform_reads() {
+    assert_stays_local("uniform", &(0..200_000).map(|step| random(step, 0) % PAGES).collect::<Vec<_>>());
+}
