@@ -90,6 +90,10 @@ static struct allocation *holder(uint64_t at, uint64_t size) {
 static int is_device(uint64_t at) { return faces && at >= faces && at < faces + DEVICES * ROOM; }
 static void *place(uint64_t at) { return (void *)(is_device(at) ? at - faces + backs : at); }
 
+/* The bytes behind a device address, for a double of a network card. */
+void *weft_double_dma(uint64_t at) { return is_device(at) ? place(at) : 0; }
+int weft_double_has_context(void) { return current() != 0; }
+
 static int check(uint64_t at, uint64_t size, const struct context *context, const char *what) {
     pthread_mutex_lock(&lock);
     struct allocation found = {0}, *one = holder(at, size);
@@ -452,9 +456,10 @@ int cuEventDestroy_v2(struct event *event) {
     return OK;
 }
 
-/* An image for a GPU is an ELF file; this CPU runs the same text, compiled with this library. */
+/* An image for a GPU is an ELF file or PTX; this CPU runs the same text, compiled with this library. */
 int cuModuleLoadData(void **module, const void *image) {
-    if (memcmp(image, "\177ELF", 4)) return wrong(INVALID_IMAGE, "cuModuleLoadData: this is no cubin");
+    if (memcmp(image, "\177ELF", 4) && !strstr(image, ".entry weft_unpack("))
+        return wrong(INVALID_IMAGE, "cuModuleLoadData: this is neither a cubin nor the kernel's PTX");
     *module = &faults;
     return current() ? OK : wrong(INVALID_CONTEXT, "cuModuleLoadData: no context is current in this thread");
 }

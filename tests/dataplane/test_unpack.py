@@ -207,7 +207,7 @@ def test_stopped_owner_fails_read_and_connection() -> None:
             owner.kill()
 
 
-def test_endpoint_reads_through_bounce_buffer_on_request(shared: SharedMemory) -> None:
+def test_tcpx_works_without_a_plugin(shared: SharedMemory) -> None:
     with Endpoint.listen(secret=SECRET, name="asker", transport="tcpx") as reader:
         peer = reader.connect(shared.owner.metadata)
         assert peer.transport == "tcpx"

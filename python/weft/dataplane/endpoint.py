@@ -50,7 +50,7 @@ __all__ = [
 ]
 
 TRANSPORTS: Final = ("ipc", "rdma", "tcp", "tcpx")
-"""Best first. `ipc` and `rdma` are used where they work, otherwise TCP. `tcpx` is TCP through a bounce buffer, only on
+"""Best first. `ipc` and `rdma` are used where they work, otherwise TCP. `tcpx` uses an NCCL network plugin, only on
 request.
 """
 
@@ -73,7 +73,8 @@ class PeerStatus(Struct, frozen=True, kw_only=True):
     """A peer, and the transport of its newest data lane.
 
     `wanted` is the transport that should be used; if the two differ, `trouble` says why. `moved_bytes` counts what each
-    transport carried. An `rdma` lane sends its first request over TCP.
+    transport carried. An `rdma` lane sends its first request over TCP. A `tcpx` lane uses TCP for small
+    transfers, and for all of them while it has `trouble`.
     """
 
     name: str
@@ -87,7 +88,7 @@ class PeerStatus(Struct, frozen=True, kw_only=True):
 
 class EndpointStatus(Struct, frozen=True, kw_only=True):
     """An endpoint's counts. A backing is what the transports keep for a range; registrations inside the range
-    share it.
+    share it. `plugin` describes the network plugin of the transport `tcpx`; if it is None, `plugin_trouble` says why.
     """
 
     peers: tuple[PeerStatus, ...]
@@ -97,6 +98,8 @@ class EndpointStatus(Struct, frozen=True, kw_only=True):
     backings_shared: int
     adverts: int
     transfers: int
+    plugin: str | None = None
+    plugin_trouble: str | None = None
 
 
 class Endpoint(Closeable):

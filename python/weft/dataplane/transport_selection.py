@@ -1,7 +1,7 @@
 """Chooses the transport to a peer by one table, from both registered records and what the connection revealed.
 
 The order is `ipc` between processes of one machine, `rdma` where both ends registered it, then `tcp`, which always
-works. `tcpx` (TCP through a bounce buffer) is used only on request, and then comes first. The choice includes the
+works. `tcpx` (an NCCL network plugin) is used only on request, and then comes first. The choice includes the
 reason against every better transport.
 
 A node's endpoint record has two halves, one for TCP and one for RDMA. The node registers them one at a time, and

@@ -164,6 +164,16 @@ int weft_pager_set_owner(weft_pager_t *pager, uint64_t page, int64_t node_id);
 /* How many faults were answered here, and by peers. Each may be NULL. */
 int weft_pager_faults(weft_pager_t *pager, uint64_t *local, uint64_t *remote);
 
+/* With WEFT_TRANSPORT=tcpx, large transfers use an NCCL network plugin. Returns a description of it, which the caller
+ * frees, or NULL if there is none; weft_last_error() then says why. */
+char *weft_engine_plugin(uccl_engine_t *engine);
+/* Names the engine's GPU, 0 to 65535, for peers and for the plugin. Call it before connecting. */
+int weft_engine_set_gpu(uccl_engine_t *engine, int gpu);
+/* Asks the peer for the GPU that it has named. Returns -1 if it tells none. */
+int weft_conn_gpu(uccl_conn_t *conn);
+/* The bytes that this side has read, written and sent over a transport: "ipc", "rdma", "tcp", or "tcpx" for the plugin. */
+uint64_t weft_conn_moved_bytes(uccl_conn_t *conn, const char *transport);
+
 /* Why the calling thread's last call failed; valid until its next call. */
 const char *weft_last_error(void);
 /* Sets that reason, for wrappers such as tcpx_engine.h that check arguments themselves. */

@@ -82,6 +82,9 @@ impl Engine {
         let incarnation = random()?;
         let name = format!("c-{}-{:04x}", std::process::id(), incarnation & 0xffff);
         let endpoint = settings.listen(name, incarnation)?;
+        if settings.is_tcpx {
+            endpoint.use_net_plugin();
+        }
         Ok(Self {
             shared: SharedMemory::of(&endpoint),
             endpoint: Arc::new(endpoint),

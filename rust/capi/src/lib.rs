@@ -23,6 +23,7 @@ mod coordinator_http;
 mod coordinator_tls;
 mod failover;
 mod handles;
+mod net_plugin;
 mod notifications;
 mod own_address;
 mod page_reader;

@@ -152,6 +152,7 @@ pub struct Settings {
     pub has_checksums: bool,
     pub host: IpAddr,
     pub ipc: bool,
+    pub is_tcpx: bool,
     pub rdma: RdmaChoice,
 }
 
@@ -164,14 +165,21 @@ impl Settings {
             "" => host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             text => text.parse().map_err(|_| format!("WEFT_HOST is not an IP address: {text:?}"))?,
         };
-        let (ipc, may_use_rdma) = match text_of("WEFT_TRANSPORT")?.as_str() {
+        let transport = text_of("WEFT_TRANSPORT")?;
+        let (ipc, may_use_rdma) = match transport.as_str() {
             "" => (true, true),
             "ipc" => (true, false),
             "rdma" => (false, true),
-            "tcp" => (false, false),
-            other => return Err(format!("WEFT_TRANSPORT must be one of ipc, rdma, tcp, not {other:?}")),
+            "tcp" | "tcpx" => (false, false),
+            other => return Err(format!("WEFT_TRANSPORT must be one of ipc, rdma, tcp, tcpx, not {other:?}")),
         };
         let (tls, is_encrypted) = (tls(text_of)?, encryption(&secret)?.is_required());
+        let is_tcpx = transport == "tcpx";
+        if is_tcpx && tls.is_some() {
+            return Err(
+                "WEFT_TRANSPORT=tcpx cannot use TLS, which WEFT_TLS_CERT requires; unset one of them".to_owned()
+            );
+        }
         let rdma = match text_of("WEFT_RDMA")?.as_str() {
             // RDMA does not encrypt. An encrypted cluster uses it only if one of the two variables asks for it.
             _ if tls.is_some() || !may_use_rdma => RdmaChoice::Off,
@@ -183,7 +191,7 @@ impl Settings {
         let compression = Compression::parse(&text_of(Compression::VARIABLE)?)?;
         let cluster_id = cluster_id.unwrap_or_else(|| weft_wire::cluster_of_secret(&secret));
         let has_checksums = switch(Identity::CHECKSUMS_VARIABLE)?.unwrap_or(true);
-        Ok(Self { cluster_id, secret, tls, compression, has_checksums, host, ipc, rdma })
+        Ok(Self { cluster_id, secret, tls, compression, has_checksums, host, ipc, is_tcpx, rdma })
     }
 }
 

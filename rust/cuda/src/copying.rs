@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use weft_sys::memory::Span;
+use weft_unpack::Fragment;
 
 use crate::device::{Device, Event, Kernel};
 use crate::driver::{CudaError, Driver};
@@ -86,22 +87,11 @@ impl Staged {
             let submitted = device.within(|driver| match kernel {
                 Some(kernel) => {
                     copying.has_counter = true;
-                    self.launch(driver, kernel, stream, &parts, way)
+                    self.launch_parts(driver, kernel, stream, &parts, way)
                 }
                 None => parts.iter().try_for_each(|part| self.copy_part(driver, stream, *part, way)),
             });
-            // Copies that were submitted before a failure must end before the memory is used again.
-            match device.record(stream) {
-                Ok(event) => copying.events.push(event),
-                Err(error) => {
-                    std::mem::forget(copying.staged.take());
-                    return Err(error);
-                }
-            }
-            if let Err(error) = submitted {
-                copying.wait()?;
-                return Err(error);
-            }
+            copying.follow(device, stream, submitted)?;
         }
         Ok(copying)
     }
@@ -121,35 +111,66 @@ impl Staged {
 
     /// Moves all parts by one launch of the kernel, which reads from a source and writes to a target: of these, one is
     /// the pinned buffer, and the other the range of addresses that covers the parts.
-    fn launch(
+    fn launch_parts(
         &self,
         driver: &Driver,
-        Kernel(function): Kernel,
+        kernel: Kernel,
         stream: *mut c_void,
         parts: &[Part],
         way: Way,
     ) -> Result<(), CudaError> {
         let (base, size) = cover(parts);
-        let mut list = Vec::with_capacity(UNIT * (parts.len() + 1));
-        list.extend([0u8; UNIT]);
-        for (at, span) in parts {
+        let fragment = |(at, span): &Part| {
             let offset = span.base() as usize - base;
             let (source, target) = if way == Way::In { (*at, offset) } else { (offset, *at) };
-            list.extend(u32::try_from(source).expect("checked by suits_kernel").to_le_bytes());
-            list.extend(u32::try_from(span.len()).expect("a small part").to_le_bytes());
-            list.extend((target as u64).to_le_bytes());
-        }
+            Fragment {
+                source: u32::try_from(source).expect("checked by suits_kernel"),
+                length: u32::try_from(span.len()).expect("a small part"),
+                target: target as u64,
+            }
+        };
+        let fragments: Vec<Fragment> = parts.iter().map(fragment).collect();
+        let (inside, outside) = ((self.room().base() as u64, STAGED_BYTES as u64), (base as u64, size as u64));
+        let (source, target) = if way == Way::In { (inside, outside) } else { (outside, inside) };
+        self.launch(driver, kernel, stream, &fragments, source, target)
+    }
+
+    /// Gathers fragments from one range of a GPU's memory into another, and waits. Only this buffer's list is used.
+    pub(crate) fn unpack(
+        self: Arc<Self>,
+        device: &'static Device,
+        fragments: &[Fragment],
+        bounce: Span,
+        target: Span,
+    ) -> Result<(), CudaError> {
+        let kernel = device.kernel().expect("the caller has loaded it");
+        let [bounce, target] = [bounce, target].map(|span| (span.base() as u64, span.len() as u64));
+        let submitted =
+            device.within(|driver| self.launch(driver, kernel, device.stream_in, fragments, bounce, target));
+        let mut copying = Copying { staged: Some(self), events: SmallVec::new(), has_counter: true };
+        copying.follow(device, device.stream_in, submitted)?;
+        copying.wait()
+    }
+
+    /// Launches the kernel. The source and the target are each an address and a size.
+    fn launch(
+        &self,
+        driver: &Driver,
+        Kernel(function): Kernel,
+        stream: *mut c_void,
+        parts: &[Fragment],
+        (mut source, mut source_bytes): (u64, u64),
+        (mut target, mut target_bytes): (u64, u64),
+    ) -> Result<(), CudaError> {
+        let list: Vec<u8> = [0u8; UNIT].into_iter().chain(parts.iter().flat_map(Fragment::encode)).collect();
         self.list().copy_from(&list);
-        let longest = parts.iter().map(|(_, span)| span.len()).max().unwrap_or(0);
+        let longest = parts.iter().map(|part| part.length as usize).max().unwrap_or(0);
         let tiles = longest.div_ceil(TILE_BYTES).max(1);
         let blocks = (parts.len() * tiles).div_ceil(WARPS).min(GRID_MAX);
-        let (buffer, counter) = (self.room().base() as u64, self.list().base() as u64);
+        let counter = self.list().base() as u64;
         let mut fragments = counter + UNIT as u64;
         let mut count = u32::try_from(parts.len()).expect("at most FRAGMENTS_MAX");
         let mut tiles = u32::try_from(tiles).expect("a small part has few");
-        let (inside, outside) = ((buffer, STAGED_BYTES as u64), (base as u64, size as u64));
-        let ((mut source, mut source_bytes), (mut target, mut target_bytes)) =
-            if way == Way::In { (inside, outside) } else { (outside, inside) };
         let mut refused = counter;
         let mut arguments: [*mut c_void; 8] = [
             (&raw mut fragments).cast(),
@@ -167,6 +188,19 @@ impl Staged {
         let status =
             unsafe { (driver.launch)(function, blocks, 1, 1, THREADS, 1, 1, 0, stream, arguments.as_mut_ptr(), none) };
         driver.check(status, "launching the unpack kernel")
+    }
+}
+
+/// Copies between two lists of the same total size, each of host memory, GPU memory or both, and waits.
+///
+/// # Errors
+/// The copy failed, or the GPU hangs.
+pub fn copy(sources: &[Span], targets: &[Span]) -> Result<(), CudaError> {
+    let device = sources.iter().chain(targets).find_map(|span| device_of(*span)).map_or_else(Device::any, Ok)?;
+    if sources.iter().all(|span| device_of(*span).is_some()) {
+        copy_between(device, sources, targets, false)
+    } else {
+        copy_between(device, targets, sources, true)
     }
 }
 
@@ -244,6 +278,27 @@ fn suits_kernel(parts: &[Part], way: Way) -> bool {
 }
 
 impl Copying {
+    /// Adds the work that was just `submitted` to a stream.
+    fn follow(
+        &mut self,
+        device: &'static Device,
+        stream: *mut c_void,
+        submitted: Result<(), CudaError>,
+    ) -> Result<(), CudaError> {
+        // Copies that were submitted before a failure must end before the memory is used again.
+        match device.record(stream) {
+            Ok(event) => self.events.push(event),
+            Err(error) => {
+                std::mem::forget(self.staged.take());
+                return Err(error);
+            }
+        }
+        if submitted.is_err() {
+            self.wait()?;
+        }
+        submitted
+    }
+
     /// Whether all bytes have arrived.
     ///
     /// # Errors

@@ -31,7 +31,7 @@ pub struct Device {
     /// Its number in this process.
     pub ordinal: c_int,
     pub(crate) driver: &'static Driver,
-    context: Handle,
+    pub(crate) context: Handle,
     /// Copies to the GPU and from it have a stream each, because they have a copy engine each.
     pub(crate) stream_in: Handle,
     pub(crate) stream_out: Handle,

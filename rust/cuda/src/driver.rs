@@ -73,6 +73,8 @@ table! {
     retain_context = "cuDevicePrimaryCtxRetain" (*mut Handle, c_int);
     push_context = "cuCtxPushCurrent_v2" (Handle);
     pop_context = "cuCtxPopCurrent_v2" (*mut Handle);
+    allocate = "cuMemAlloc_v2" (*mut u64, usize);
+    free = "cuMemFree_v2" (u64);
     allocate_host = "cuMemHostAlloc" (*mut *mut c_void, usize, c_uint);
     pointer_attribute = "cuPointerGetAttribute" (*mut c_void, c_int, u64);
     copy_in = "cuMemcpyHtoDAsync_v2" (u64, *const c_void, usize, Handle);

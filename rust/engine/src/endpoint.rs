@@ -14,7 +14,7 @@ use weft_sys::fork::Process;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES, Span};
 use weft_sys::neighbour;
-use weft_transport::{ConnectOptions, Identity, Server, ServerConfig, TcpxOptions};
+use weft_transport::{ConnectOptions, Identity, Server, ServerConfig};
 use weft_wire::{Advert, Greeting};
 
 use crate::Failure;
@@ -76,8 +76,6 @@ pub struct Endpoint {
     closed: AtomicBool,
     /// The process that owns its threads. A child made by `fork` has none of them, and shares the sockets.
     pub(crate) process: Process,
-    /// Options of bounce buffers, if they are used.
-    pub(crate) bounce: Mutex<Option<TcpxOptions>>,
 }
 
 /// A snapshot of an endpoint.
@@ -155,13 +153,7 @@ impl Endpoint {
             thread: Mutex::new(Some(thread)),
             closed: AtomicBool::new(false),
             process: Process::this(),
-            bounce: Mutex::new(None),
         })
-    }
-
-    /// From now on, connects to peers through lanes that receive into bounce buffers.
-    pub fn use_bounce_buffers(&self, tcpx: TcpxOptions) {
-        *self.bounce.lock_unpoisoned() = Some(tcpx);
     }
 
     /// Answers the messages of one topic on the thread that serves their sender. Only the first call counts.
@@ -175,7 +167,12 @@ impl Endpoint {
 
     /// Names the GPU whose memory this endpoint shares. Peers that expect another one are refused.
     pub fn set_gpu(&self, number: &str) {
-        self.router.set_gpu(number);
+        self.router.set_gpu(number, true);
+    }
+
+    /// As [`Endpoint::set_gpu`], but accepts peers that expect another one.
+    pub fn announce_gpu(&self, number: u16) {
+        self.router.set_gpu(&number.to_string(), false);
     }
 
     /// The address it listens on.
@@ -447,6 +444,9 @@ impl Endpoint {
             lender.close();
         }
         self.server.close();
+        if let Some(tcpx) = self.router.tcpx.get() {
+            tcpx.stop();
+        }
     }
 
     /// After closing: whether a neighbour that was stopped in the middle of a copy may still write to registered
@@ -498,6 +498,7 @@ impl Drop for Endpoint {
         std::mem::forget(self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take());
         std::mem::forget(self.ipc_lender.get_mut().unwrap_or_else(PoisonError::into_inner).take());
         std::mem::forget(self.rdma.get_mut().unwrap_or_else(PoisonError::into_inner).take());
+        std::mem::forget(Arc::clone(&self.router));
         std::mem::forget((self.owner.take(), self.watch.take(), Arc::clone(&self.server), Arc::clone(&self.matching)));
     }
 }

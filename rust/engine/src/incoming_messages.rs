@@ -5,11 +5,12 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use weft_sys::lock::MutexExt;
-use weft_transport::{Message, MessageSink};
+use weft_transport::{Message, MessageSink, SideChannel};
 use weft_wire::{Advert, Code, ControlMessage, Greeting, Refusal};
 
 use crate::accept_queue::{AcceptQueue, Incoming};
 use crate::incoming_notifications::{NoticePart, Notices};
+use crate::link::tcpx::{ServedChannel, Tcpx};
 use crate::progress::posted_receives::PeerKey;
 use crate::progress::tag_matching::{Action, Credit, Matching, peer_key};
 use crate::progress::{Command, Mailbox};
@@ -17,8 +18,9 @@ use crate::progress::{Command, Mailbox};
 /// Most links for which the last message number is remembered, to recognise repetitions.
 const WRITERS_MAX: usize = 65_536;
 
-/// The topic by which a peer names its GPU and the one that it expects here, separated by a zero byte.
-const TOPIC_GPU: u64 = 0x5745_5010;
+/// The topic by which a peer names its GPU and the one that it expects here, separated by a zero byte. A peer
+/// that expects none only asks.
+pub(crate) const TOPIC_GPU: u64 = 0x5745_5010;
 
 #[derive(Default)]
 struct LastNumbers {
@@ -32,8 +34,9 @@ pub type Answerer = Box<dyn Fn(&[u8]) -> Result<Vec<u8>, Refusal> + Send + Sync>
 /// Receives control messages.
 pub struct Router {
     own: Mutex<Greeting>,
-    /// The number of the GPU whose memory this endpoint shares; empty if it names none.
-    gpu: Mutex<String>,
+    /// The number of the GPU whose memory this endpoint shares; empty if it names none. The flag says whether peers
+    /// that expect another one are refused.
+    gpu: Mutex<(String, bool)>,
     mailbox: Arc<Mailbox>,
     matching: Arc<Matching>,
     notices: Arc<Notices>,
@@ -44,6 +47,8 @@ pub struct Router {
     pub incoming: AcceptQueue,
     /// A topic of the endpoint's user, and what answers it.
     pub answerer: OnceLock<(u64, Answerer)>,
+    /// Set if the endpoint uses the transport `tcpx`.
+    pub(crate) tcpx: OnceLock<Arc<Tcpx>>,
 }
 
 impl Router {
@@ -58,6 +63,7 @@ impl Router {
             shares,
             incoming: AcceptQueue::default(),
             answerer: OnceLock::new(),
+            tcpx: OnceLock::new(),
         }
     }
 
@@ -72,8 +78,13 @@ impl Router {
     }
 
     /// Sets the GPU that peers may expect here.
-    pub fn set_gpu(&self, number: &str) {
-        number.clone_into(&mut self.gpu.lock_unpoisoned());
+    pub fn set_gpu(&self, number: &str, is_checked: bool) {
+        *self.gpu.lock_unpoisoned() = (number.to_owned(), is_checked);
+    }
+
+    /// The GPU that this endpoint names.
+    pub fn gpu(&self) -> Option<u16> {
+        self.gpu.lock_unpoisoned().0.parse().ok()
     }
 
     /// Compares the GPUs that two endpoints name. An endpoint that names none accepts every expectation.
@@ -83,8 +94,8 @@ impl Router {
         if !theirs.is_empty() && theirs.parse::<u16>().is_err() {
             return Err(Refusal::new(Code::OutOfRange, format!("{theirs:?} is not the number of a GPU")));
         }
-        let own = self.gpu.lock_unpoisoned().clone();
-        if !own.is_empty() && own != expected {
+        let (own, is_checked) = self.gpu.lock_unpoisoned().clone();
+        if is_checked && !own.is_empty() && !expected.is_empty() && own != expected {
             let detail = format!("this endpoint shares GPU {own}, not GPU {expected}; connect by its current metadata");
             return Err(Refusal::new(Code::OutOfRange, detail));
         }
@@ -149,6 +160,10 @@ impl MessageSink for Router {
             || ControlMessage::is_topic(topic)
             || topic == TOPIC_GPU
             || self.answerer.get().is_some_and(|(own, _)| *own == topic)
+    }
+
+    fn side_channel(&self) -> Option<Box<dyn SideChannel>> {
+        Some(Box::new(ServedChannel::new(self.tcpx.get().cloned(), self.gpu())))
     }
 
     fn take(&self, message: Message) -> Result<Vec<u8>, Refusal> {

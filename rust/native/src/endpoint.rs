@@ -12,7 +12,7 @@ use weft_engine::{Endpoint as Engine, EndpointConfig, Failure, Link};
 use weft_sys::clock::now_ms;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
-use weft_transport::{ServerConfig, TcpxOptions, Tier};
+use weft_transport::{ServerConfig, Tier};
 use weft_verbs::gid_text;
 
 use crate::allocation::Allocation;
@@ -82,8 +82,8 @@ impl Endpoint {
         let address: IpAddr =
             host.parse().map_err(|_| errors::argument(&format!("host must be an IP address, not {host:?}")))?;
         let connect_timeout = Duration::from_millis(connect_timeout_ms);
-        let (ipc, bounce) = (matches!(transport, None | Some("ipc")), transport == Some("tcpx"));
-        if bounce && crate::tls::current().is_some() {
+        let (ipc, is_tcpx) = (matches!(transport, None | Some("ipc")), transport == Some("tcpx"));
+        if is_tcpx && crate::tls::current().is_some() {
             return Err(errors::argument(
                 "the transport tcpx cannot be used with TLS, which this process requires; leave it out",
             ));
@@ -107,8 +107,8 @@ impl Endpoint {
             };
             errors::system(&doing, &error)
         })?;
-        if bounce {
-            engine.use_bounce_buffers(TcpxOptions::default());
+        if is_tcpx {
+            py.detach(|| engine.use_net_plugin());
         }
         let rail = crate::rdma::rail().filter(|_| matches!(transport, None | Some("rdma")));
         if let Some(rail) = rail.as_ref().filter(|_| !listens) {
@@ -275,6 +275,9 @@ impl Endpoint {
         report.set_item("backings_shared", status.memory.backings_shared)?;
         report.set_item("adverts", status.memory.adverts)?;
         report.set_item("transfers", status.transfers)?;
+        let plugin = self.engine.net_plugin();
+        report.set_item("plugin", plugin.as_ref().ok())?;
+        report.set_item("plugin_trouble", plugin.err())?;
         Ok(report)
     }
 

@@ -5,6 +5,7 @@
 
 mod allocation;
 mod array;
+mod bounce_connection;
 mod buffer;
 mod cache;
 mod connection;
@@ -53,6 +54,7 @@ mod _native {
     use crate::{
         allocation::Allocation,
         array::{ArrayAccess, ArrayChannel},
+        bounce_connection::BounceConnection,
         buffer::find_memory_by,
         cache::{CacheClient, block_checksum},
         endpoint::Endpoint,
@@ -75,7 +77,7 @@ mod _native {
             require_encryption, tls_names, update_keyring, use_tls,
         },
         transfer::{Notifier, Transfer},
-        unpack::{BounceConnection, UnpackBlock},
+        unpack::UnpackBlock,
         window::Window,
         window_export::WindowExport,
     };

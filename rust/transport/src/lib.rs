@@ -33,7 +33,6 @@ pub use connections::round_trip_tiers::Tier;
 pub use connections::spans::{gather, parts, scatter, zero};
 pub use connections::tcp_answers::TcpDriven;
 pub use connections::tcp_connect::{ConnectOptions, TcpLane};
-pub use connections::tcpx::{PARTS_HELD_MAX, Taken, TcpxDriven, TcpxLane, TcpxOptions};
 pub use connections::tls::{
     Authority, COORDINATOR_NAME, CertificateFault, Derived, Encryption, Issued, Tls, TlsConfigError, TlsFault, TlsPart,
 };
@@ -44,7 +43,8 @@ pub use lender::extent::{Extent, PageState, Pages, WriterAnswer, written_bytes};
 pub use lender::partial_pages::FILL_BYTES_MAX;
 pub use lender::revocation::Bypass;
 pub use lender::serving::{
-    Counters, Granted, Inbox, Message, MessageSink, RESERVED_TOPICS, Server, ServerConfig, Ticket,
+    Admit, Admitted, Counters, Granted, Inbox, Message, MessageSink, RESERVED_TOPICS, Server, ServerConfig,
+    SideChannel, Ticket,
 };
 pub use lender::spilling::SpillReport;
 pub use lender::store::Store;

@@ -2,22 +2,17 @@
 //!
 //! A network card that puts payload directly into memory uses *its own* pages, so the payload arrives in pieces of any
 //! size and alignment, which must be gathered. Reading order: a [`Fragment`] describes one piece in 16 bytes. A
-//! [`Block`] is up to 2,048 of them, checked once so that later steps need not check again. A [`Pool`] says where in
-//! the bounce buffer the next bytes go, and where each byte of the stream is. [`carve`] makes blocks of received bytes,
-//! and [`unpack()`] moves them with the CPU.
+//! [`Block`] is up to 2,048 of them, checked once so that later steps need not check again. [`unpack()`] moves them with
+//! the CPU.
 //!
 //! Nothing here does I/O or reads a clock. The layout of a fragment is that of NCCL's `loadMeta`, so that metadata of
 //! its plugins can be used unchanged.
 
 #![forbid(unsafe_code)]
 
-mod bounce_pages;
-mod carve;
 mod cpu;
 mod fragment_list;
 
-pub use bounce_pages::{Order, PAGE_BYTES, Piece, Pool, Slot, SlotError};
-pub use carve::{Carved, carve, lay_out};
 pub use cpu::unpack;
 pub use fragment_list::{
     BLOCK_HEADER_BYTES, BOUNCE_ALIGNMENT, BOUNCE_BYTES_MAX, Block, BlockError, Ends, FRAGMENTS_MAX, SLICE_BYTES_MAX,

@@ -21,7 +21,7 @@ from weft.model.grant import http_token
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[3]
-CRATES = ("capi", "cuda", "engine", "pager", "paging", "sys", "transport", "unpack", "verbs", "wire")
+CRATES = ("capi", "cuda", "engine", "net-plugin", "pager", "paging", "sys", "transport", "unpack", "verbs", "wire")
 
 # What a C program does with the calls of weft.h: it reads the buffer that an item names, changes it, and writes it
 # back.

@@ -2,6 +2,7 @@
 missing.
 """
 
+import os
 import resource
 import socket
 from contextlib import suppress
@@ -13,7 +14,7 @@ from rich.markup import escape
 
 from weft.cli.connection import PATIENCE_S, coordinator_option, json_option, patience_for
 from weft.cli.coordinators import probed_overview, write_trouble, writer_url
-from weft.cli.doctor.devices import check_gpu, check_kvm, check_rdma
+from weft.cli.doctor.devices import check_gpu, check_kvm, check_net_plugin, check_rdma
 from weft.cli.doctor.finding import Finding, limited, missing, ok
 from weft.cli.doctor.machine import (
     check_memory,
@@ -98,6 +99,7 @@ def examine(coordinator: str | None) -> list[Finding]:
         *check_programs(),
         check_guests(),
         check_rdma(_ROOT),
+        check_net_plugin(os.environ),
         check_kvm(_ROOT),
         check_gpu(_ROOT),
     ]

@@ -1,12 +1,14 @@
-"""Checks optional devices: RDMA adapters, hardware virtualization, GPUs."""
+"""Checks optional devices: RDMA adapters, a network plugin, hardware virtualization, GPUs."""
 
 import fcntl
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from weft.cli.doctor.finding import Finding, limited, missing, ok
 from weft.cli.doctor.machine import read_text
+from weft.config.reading import text_of
+from weft.dataplane.endpoint import Endpoint
 from weft.dataplane.gpu import compile_unpack
 from weft.dataplane.gpu_memory import check_gpu as open_gpu
 from weft.model.errors import WeftError
@@ -45,6 +47,28 @@ def _port_states(device: Path) -> str:
     # A port's state file reads like "4: ACTIVE".
     states = [read_text(port / "state").partition(":")[2].strip() for port in sorted((device / "ports").glob("*"))]
     return ", ".join(state for state in states if state) or "no ports"
+
+
+def check_net_plugin(env: Mapping[str, str]) -> Finding:
+    """Load the network plugin as a program would, if the transport `tcpx` is selected."""
+    if text_of(env, "WEFT_TRANSPORT") != "tcpx":
+        return missing(
+            "network plugin",
+            "none, because WEFT_TRANSPORT is not tcpx",
+            meaning="transfers use the other transports",
+            remedy="nothing to do; with GPUDirect-TCPX, EFA or Slingshot, set WEFT_TRANSPORT=tcpx and WEFT_NET_PLUGIN",
+        )
+    try:
+        with Endpoint.caller(secret=os.urandom(32), name="doctor", cluster_id=bytes(16), transport="tcpx") as endpoint:
+            status = endpoint.status()
+        plugin, trouble = status.plugin, str(status.plugin_trouble)
+    except WeftError as error:
+        plugin, trouble = None, str(error)
+    if plugin is None:
+        return limited("network plugin", "none is usable", meaning="transfers use TCP", remedy=trouble)
+    if text_of(env, "WEFT_NET_PLUGIN"):
+        return ok("network plugin", plugin, meaning="large transfers use it, without encryption")
+    return ok("network plugin", plugin, meaning="an encrypted cluster uses it only if WEFT_NET_PLUGIN names it")
 
 
 def check_kvm(root: Path) -> Finding:

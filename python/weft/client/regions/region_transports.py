@@ -21,7 +21,7 @@ _log = logging.getLogger("weft.client.region_transports")  # Programs configure 
 
 _SAME_KERNEL: Final = Proximity(same_machine=True, same_user=True, answers_here=True, answers_there=True)
 _NOT_MAPPED: Final = {"ipc": "its memory cannot be mapped on this machine"}
-_NO_BOUNCE: Final = {"tcpx": "pages do not need a bounce buffer"}
+_NO_PLUGIN: Final = {"tcpx": "the pages of regions do not use a network plugin"}
 
 
 class LenderTransports:
@@ -51,14 +51,14 @@ class LenderTransports:
     def log_changes(self, records: Mapping[str, RegisteredEndpoint], of: set[str]) -> None:
         """Log the transport of each of these lenders if it has changed, with the reasons against better ones."""
         for name in sorted(of & records.keys()):
-            unusable = _NO_BOUNCE if self.is_mapped(name) else {**_NO_BOUNCE, **_NOT_MAPPED}
+            unusable = _NO_PLUGIN if self.is_mapped(name) else {**_NO_PLUGIN, **_NOT_MAPPED}
             sentence = f"region {self._region}: {self._choose(records[name], unusable)}"
             if self._logged.get(name) != sentence:
                 self._logged[name] = sentence
                 self._log(sentence)
 
     def _rdma(self, theirs: RegisteredEndpoint) -> RdmaRecord | None:
-        by_rdma = self._choose(theirs, {**_NO_BOUNCE, **_NOT_MAPPED}).transport == "rdma"
+        by_rdma = self._choose(theirs, {**_NO_PLUGIN, **_NOT_MAPPED}).transport == "rdma"
         return theirs.rdma if by_rdma else None
 
     def _choose(self, theirs: RegisteredEndpoint, unusable: Mapping[str, str]) -> Choice:

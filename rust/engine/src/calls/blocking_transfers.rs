@@ -182,7 +182,7 @@ impl Link {
     ) -> Result<(), AttemptError> {
         let transport_number = self.transport_number();
         let extents = pieces.iter().any(|piece| piece.advert.extent.is_some());
-        let fits = |lane: &OpenLane| !extents || lane.driven.reaches_extents();
+        let fits = |lane: &OpenLane| (!extents || lane.driven.reaches_extents()) && !lane.driven.is_outdated();
         if caller_lane.transport_number != transport_number || !caller_lane.lane.as_ref().is_some_and(fits) {
             caller_lane.transport_number = transport_number;
             caller_lane.lane = Some(OpenLane::new(

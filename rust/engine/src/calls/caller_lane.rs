@@ -194,7 +194,7 @@ impl CallerLane {
         if let Some(Finished { outcome: Outcome::Refused(refusal), .. }) = self.finished.pop() {
             return Err(lane.refused(&refusal, &part.advert, part.offset, false));
         }
-        moved.add(lane.driven.transport(), part.span.len() as u64);
+        moved.add(lane.carrier(0), part.span.len() as u64);
         Ok(())
     }
 }

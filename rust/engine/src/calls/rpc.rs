@@ -13,6 +13,7 @@ use weft_wire::{Header, Kind, MESSAGE_BYTES_MAX};
 
 use crate::Failure;
 use crate::calls::caller_lane::{CallerLane, OpenLane, answer_of};
+use crate::incoming_messages::TOPIC_GPU;
 use crate::link::Link;
 
 /// Pings whose fastest answer gives the round-trip time.
@@ -39,6 +40,11 @@ impl Link {
         let outcome = caller_lane.send_message(header, question.to_vec(), deadline)?;
         self.asked(caller_lane, borrowed);
         answer_of(outcome, &self.peer.name)
+    }
+
+    /// The GPU that the peer names; `None` if it names none, or does not tell.
+    pub fn peer_gpu(self: &Arc<Self>) -> Option<u16> {
+        String::from_utf8(self.request(TOPIC_GPU, &[], self.connect_deadline()).ok()?).ok()?.parse().ok()
     }
 
     /// Measures a few round trips and returns the fastest.

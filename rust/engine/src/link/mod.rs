@@ -50,6 +50,11 @@ pub trait FastTransport: Send + Sync {
     fn reaches_extents(&self) -> bool {
         true
     }
+
+    /// Why its lanes use TCP for now, if they do.
+    fn trouble(&self) -> Option<String> {
+        None
+    }
 }
 
 /// How a lane of a link is connected.

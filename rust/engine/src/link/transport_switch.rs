@@ -16,14 +16,14 @@ use crate::calls::caller_lane::OpenLane;
 use crate::ipc::IpcTransport;
 use crate::link::rdma::Rdma;
 use crate::link::status::{Facts, LinkStatus};
-use crate::link::tcpx::BounceTransport;
+use crate::link::tcpx::PluginTransport;
 use crate::link::{CALLER_LANES_MAX, FastTransport, Link};
 use crate::progress::Command;
 use crate::{Endpoint, Failure};
 
 impl Endpoint {
-    /// Chooses for callers that do not: IPC to a neighbour, otherwise a queue pair, otherwise TCP; with a bounce buffer
-    /// if configured.
+    /// Chooses for callers that do not: IPC to a neighbour, otherwise a queue pair, otherwise TCP; or `tcpx`, if that
+    /// was selected.
     pub(crate) fn choose_transport(&self, link: &Arc<Link>, deadline: Instant) {
         let facts = self.facts(link);
         let near = facts.same_machine && facts.same_user && facts.answers_there;
@@ -31,7 +31,7 @@ impl Endpoint {
             // If this fails, everything works over TCP, and the link's status says why.
             let _ = self.use_transport(link, "rdma", None, deadline);
         }
-        if self.bounce.lock_unpoisoned().is_some() {
+        if self.router.tcpx.get().is_some() {
             let _ = self.use_transport(link, "tcpx", None, deadline);
         }
     }
@@ -81,10 +81,7 @@ impl Endpoint {
                 let rdma = self.rdma().ok_or_else(|| unsupported("this endpoint uses no RDMA device"))?;
                 Arc::new(RdmaDialer::new(&rdma.rail, address, peer, identity, connect, expected))
             }
-            "tcpx" => {
-                let tcpx = self.bounce.lock_unpoisoned().unwrap_or_default();
-                Arc::new(BounceTransport { address, peer, identity, connect, tcpx })
-            }
+            "tcpx" => Arc::new(PluginTransport::new(self, link)),
             other => {
                 let names = TRANSPORTS.join(", ");
                 return Err(Failure::argument(format!("the transport must be one of {names}, not {other:?}")));
@@ -219,12 +216,15 @@ impl Link {
 
     /// The link's status.
     pub fn status(&self) -> LinkStatus {
+        let fast_transport = self.fast_transport.lock_unpoisoned().clone();
         LinkStatus {
             peer: self.peer.name.clone(),
             address: self.address,
             transport: self.transport(),
             wanted: self.wanted(),
-            last_error: self.last_error.lock_unpoisoned().clone(),
+            last_error: fast_transport
+                .and_then(|it| it.trouble())
+                .or_else(|| self.last_error.lock_unpoisoned().clone()),
             moved: self.moved.list(),
         }
     }

@@ -79,7 +79,8 @@ impl Core {
             // The link has switched transports: close an idle lane of the old one, so that a new one can take its
             // place.
             let stale = state.connected(slot).is_some_and(|connected| {
-                connected.transport_number != transport_number && connected.lane.driven.outstanding() == 0
+                let driven = &connected.lane.driven;
+                (connected.transport_number != transport_number || driven.is_outdated()) && driven.outstanding() == 0
             });
             if stale && let Slot::Connected(mut connected) = std::mem::replace(&mut state.slots[slot], Slot::Idle) {
                 connected.close(&self.poller);

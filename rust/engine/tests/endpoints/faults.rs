@@ -13,8 +13,6 @@ use std::time::{Duration, Instant};
 use crate::world::*;
 use weft_engine::{Direction, Endpoint, Link, Status, Transfer};
 use weft_sys::memory::Span;
-use weft_transport::TcpxOptions;
-use weft_unpack::Order;
 use weft_wire::{HEADER_BYTES, Header, RANGE_BYTES};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,13 +123,13 @@ fn meet(other: &Endpoint, address: SocketAddr, case: &str) -> Arc<Link> {
     panic!("{case}: {failure}")
 }
 
-/// One run of a pair of endpoints under one fault, with answers read directly from the socket or through a bounce
-/// buffer. Returns how many frames passed until the fault was over.
-fn life(fault: Fault, at: usize, bounced: bool) -> usize {
-    let case = format!("{fault:?} at frame {at}{}", if bounced { ", bounced" } else { "" });
+/// One run of a pair of endpoints under one fault, over `tcp` or over `tcpx` without a plugin. Returns how many frames
+/// passed until the fault was over.
+fn life(fault: Fault, at: usize, is_tcpx: bool) -> usize {
+    let case = format!("{fault:?} at frame {at}{}", if is_tcpx { ", tcpx" } else { "" });
     let (owner, other) = (endpoint("owner"), endpoint_without_checksums("other"));
-    if bounced {
-        other.use_bounce_buffers(TcpxOptions { bounce_bytes: 64 << 10, order: Order::Shuffled(at as u64) });
+    if is_tcpx {
+        other.use_net_plugin();
     }
     let mut memory = pattern(300_000, 1);
     let mut model = memory.clone();
@@ -239,7 +237,7 @@ fn transfers_survive_any_single_frame_fault() {
 }
 
 #[test]
-fn bounced_transfers_survive_frame_faults() {
+fn tcpx_transfers_survive_frame_faults() {
     let frames = life(Fault::Delay, usize::MAX, true);
     // Control messages and headers are covered by the other test. Here every third frame is enough, with each fault at
     // other frames than the next.

@@ -3,7 +3,7 @@
 //! ```text
 //! upgrade             a faster transport beside TCP
 //! lane                requests of a thread that waits          nonblocking_lane: of a thread that never does
-//! nonblocking_tcp     frames and replies; pending_requests     tls, checksummed_stream: protect the bytes; tcpx
+//! nonblocking_tcp     frames and replies; pending_requests     tls, checksummed_stream: protect the bytes
 //! tcp_connect,                                                 duplex: packets in both directions, for shared ranges
 //! tcp_answers         the socket                               compression: fewer bytes on slow links
 //! ```
@@ -25,7 +25,6 @@ pub(crate) mod spans;
 pub(crate) mod stream;
 pub(crate) mod tcp_answers;
 pub(crate) mod tcp_connect;
-pub(crate) mod tcpx;
 pub(crate) mod tls;
 pub(crate) mod upgrade;
 pub(crate) mod waiting_for_answers;

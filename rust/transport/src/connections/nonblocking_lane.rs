@@ -173,6 +173,11 @@ pub trait Driven: Send {
         true
     }
 
+    /// Whether a new lane would be faster, so that this one should be replaced when it is idle.
+    fn is_outdated(&self) -> bool {
+        false
+    }
+
     /// Whether requests for this open advert may use GPU memory of this process directly.
     fn takes_gpu_memory(&self, _handle: u64) -> bool {
         false

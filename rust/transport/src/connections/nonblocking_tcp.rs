@@ -1,8 +1,7 @@
 //! A TCP connection driven without blocking.
 //!
 //! Requests are sent in the order of submission, several small ones in one send, and answered in the same order. A
-//! [`Receiver`] takes the answers: [`crate::TcpDriven`] stores them directly in their destination, and
-//! [`crate::TcpxDriven`] unpacks them from a bounce buffer.
+//! [`Receiver`] takes the answers, and stores them directly in their destination.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -95,29 +94,6 @@ impl<R: Receiver> TcpConnection<R> {
             return Ok(());
         }
         Err(self.garbage(WireError::Flags(Flags::COMPRESSED.bits())))
-    }
-
-    /// Hands the connection to another receiver; nothing may be outstanding.
-    pub(crate) fn with_receiver<S: Receiver>(mut self, receiver: S) -> TcpConnection<S> {
-        assert!(self.requests.outstanding() == 0, "a connection is handed over between requests");
-        // The stream is still in use: dropping this must not close it.
-        self.open = false;
-        let (stream, requests) =
-            (std::mem::replace(&mut self.stream, Stream::new(BaseStream::Gone)), std::mem::take(&mut self.requests));
-        let (peer, compression_agreed, watch) = (self.peer.clone(), self.compression_agreed, self.watch.take());
-        TcpConnection {
-            stream,
-            peer,
-            requests,
-            body: None,
-            receiver,
-            compression_agreed,
-            watch,
-            unless_encrypted: self.unless_encrypted.take(),
-            proved: self.proved.take(),
-            was_cut_short: false,
-            open: true,
-        }
     }
 
     /// Gives up the stream just after the handshake, with the serial number of the secret that the peer has proved.

@@ -429,6 +429,11 @@ impl Extent {
         pages.pinnable_part(part)
     }
 
+    /// Whether it is a program's buffer: always present, and without a record of written pages.
+    pub(crate) fn is_buffer(&self) -> bool {
+        matches!(&self.memory, Memory::Owned(pages) if pages.is_plain())
+    }
+
     /// Whether it is a GPU's memory, which must be copied to and from pinned buffers.
     pub fn is_on_gpu(&self) -> bool {
         matches!(&self.memory, Memory::Owned(pages) if pages.is_on_gpu())

@@ -10,9 +10,8 @@ use weft_engine::{IpcServer, IpcUpgrade};
 use weft_sys::memory::Span;
 use weft_transport::{
     Compression, Driven, Identity, Lane, Payload, PeerIdentity, Reply, Request, Server, ServerConfig, Submission,
-    TcpLane, TcpxLane, TcpxOptions, TransportError, Upgrade, gather,
+    TcpLane, TransportError, Upgrade, gather,
 };
-use weft_unpack::Order;
 use weft_wire::{Code, Flags, Header, Kind, Range};
 
 /// A transport, whether both ends use TLS, and whether the server itself answers its reads (and counts them).
@@ -25,20 +24,6 @@ struct Way {
 
 fn tcp(server: &weft_transport::Server) -> Box<dyn Lane> {
     Box::new(TcpLane::connect(server.address(), "lender", &borrower(), &options()).expect("the lender is up"))
-}
-
-fn tcpx_with(server: &weft_transport::Server, options: TcpxOptions) -> Box<dyn Lane> {
-    let address = server.address();
-    Box::new(TcpxLane::connect(address, "lender", &borrower(), &self::options(), options).expect("the lender is up"))
-}
-
-fn tcpx(server: &weft_transport::Server) -> Box<dyn Lane> {
-    tcpx_with(server, TcpxOptions::default())
-}
-
-/// Like a network card: pages in random order, and fewer of them than one answer needs.
-fn tcpx_shuffled(server: &weft_transport::Server) -> Box<dyn Lane> {
-    tcpx_with(server, TcpxOptions { bounce_bytes: 23 * 4096, order: Order::Shuffled(7) })
 }
 
 fn under_tls(server: &weft_transport::Server) -> Box<dyn Lane> {
@@ -109,8 +94,6 @@ const LANES: [Way; 7] = [
     Way { name: "tcp under TLS", tls: true, connect: under_tls, served: true },
     Way { name: "compressed tcp", tls: false, connect: compressed, served: true },
     Way { name: "compressed tcp under TLS", tls: true, connect: compressed_under_tls, served: true },
-    Way { name: "tcpx", tls: false, connect: tcpx, served: true },
-    Way { name: "tcpx, shuffled", tls: false, connect: tcpx_shuffled, served: true },
     Way { name: "ipc", tls: false, connect: ipc, served: false },
 ];
 

@@ -15,6 +15,5 @@ mod region_client;
 mod regions;
 mod replicas;
 mod rotation;
-mod tcpx;
 mod tls;
 mod unflushed;

@@ -1,5 +1,4 @@
-//! Tests of blocks and bounce buffers. They are one program, because each program is compiled and linked anew.
+//! Tests of blocks. They are one program, because each program is compiled and linked anew.
 
 mod blocks;
 mod fuzz;
-mod pools;

@@ -8,6 +8,8 @@ use weft_sys::clock;
 use weft_sys::lock::{MutexExt, wait_until};
 use weft_wire::{Code, Refusal};
 
+use super::SideChannel;
+
 /// Most messages kept; beyond that, senders are told to retry later.
 const MESSAGES_MAX: usize = 1024;
 /// Most bytes kept over all messages: a full inbox of the largest messages would need 8 GiB.
@@ -50,6 +52,11 @@ pub trait MessageSink: Send + Sync {
     /// # Errors
     /// The refusal to send; nothing of the message is kept.
     fn take(&self, message: Message) -> Result<Vec<u8>, Refusal>;
+
+    /// A side channel for a connection that asks for one; `None` if it offers none.
+    fn side_channel(&self) -> Option<Box<dyn SideChannel>> {
+        None
+    }
 }
 
 #[derive(Default)]

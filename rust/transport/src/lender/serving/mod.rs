@@ -20,6 +20,7 @@ mod requests;
 mod server;
 mod server_config;
 mod server_state;
+mod side_channel;
 mod unencrypted_peers;
 mod without_rdma;
 
@@ -29,4 +30,5 @@ pub use grants::Granted;
 pub use inbox::{Inbox, Message, MessageSink, Ticket};
 pub use server::Server;
 pub use server_config::ServerConfig;
+pub use side_channel::{Admit, Admitted, SideChannel};
 pub use without_rdma::RESERVED_TOPICS;

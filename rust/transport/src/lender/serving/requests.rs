@@ -9,8 +9,8 @@ use weft_sys::memory::Spans;
 use weft_wire::{
     CACHE_GRANT_TOPIC, CacheOperation, ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS,
     FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_ENCRYPTION, FEATURE_FILL, Flags, Header, Hello, Kind, PAGE_BYTES,
-    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, ServerHello,
-    UNENCRYPTED_PEERS_TOPIC, Unflushed,
+    PLUGIN_TOPIC, RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC,
+    ServerHello, UNENCRYPTED_PEERS_TOPIC, Unflushed,
 };
 
 use super::Counters;
@@ -19,6 +19,7 @@ use super::grants::{lost, read_only, still_good};
 use super::inbox::{Message, MessageSink, Ticket};
 use super::incoming_writes::{Landing, Target};
 use super::server_state::Shared;
+use super::side_channel::{Admitted, SideChannel};
 use super::without_rdma::RESERVED_TOPICS;
 use crate::cache::serving::CacheSession;
 use crate::{Compression, Extent, Keys, PageState, PeerIdentity};
@@ -74,6 +75,7 @@ pub struct Session {
     has_cache_grant: bool,
     /// Its unfinished request for blocks.
     pub cache: CacheSession,
+    side_channel: Option<Box<dyn SideChannel>>,
 }
 
 impl Session {
@@ -90,6 +92,7 @@ impl Session {
             _unencrypted: None,
             has_cache_grant: false,
             cache: CacheSession::default(),
+            side_channel: None,
         }
     }
 
@@ -281,6 +284,9 @@ impl Session {
         if header.tag == STRIPE_DIGEST_TOPIC {
             return Ok(Answer::reply(header.request, shared.answer_digest(&payload)?));
         }
+        if header.tag == PLUGIN_TOPIC {
+            return self.pass_to_side_channel(shared, header.request, &payload);
+        }
         if header.tag != 0 {
             let ticket = header.flags.has(Flags::ANSWER).then_some(Ticket {
                 event_loop: self.event_loop,
@@ -305,6 +311,37 @@ impl Session {
             }
         }
         Ok(Answer::reply(header.request, Vec::new()))
+    }
+
+    fn pass_to_side_channel(&mut self, shared: &Shared, request: u64, message: &[u8]) -> Result<Answer, Refusal> {
+        let channel = self.side_channel.take().or_else(|| shared.sink.as_ref()?.side_channel());
+        let mut channel =
+            channel.ok_or_else(|| Refusal::new(Code::NotSupported, "this server loads no network plugin"))?;
+        let ticket = Ticket { event_loop: self.event_loop, connection: self.connection, request };
+        let answer =
+            channel.take(message, ticket, &|is_write, handle, ranges| self.admit(shared, is_write, handle, ranges));
+        self.side_channel = Some(channel);
+        Ok(answer?.map_or(Answer::Later, |answer| Answer::reply(request, answer)))
+    }
+
+    /// Checks a read or write whose payload a side channel carries.
+    fn admit(&self, shared: &Shared, is_write: bool, handle: u64, ranges: &[Range]) -> Result<Admitted, Refusal> {
+        let (handle, extent) = self.handle(shared, &Header { handle, ..Header::new(Kind::Read, 0) })?;
+        if !extent.is_buffer() {
+            return Err(Refusal::new(Code::NotSupported, "the pages of regions are served over TCP only"));
+        }
+        if is_write && !handle.rights.can_write() {
+            return Err(read_only(&handle.region_id));
+        }
+        let spans = ranges.iter().map(|range| extent.part(*range)).collect::<Result<_, _>>()?;
+        let writer = is_write.then_some((handle.writer, handle.epoch));
+        let admitted = Admitted { extent, generation: handle.generation, writer, spans };
+        admitted.access(|_| ())?;
+        let (length, counters) = (ranges.iter().map(|range| range.length).sum(), &shared.counters);
+        Counters::add(&admitted.extent.requested_bytes, length);
+        Counters::add(if is_write { &counters.writes } else { &counters.reads }, 1);
+        Counters::add(if is_write { &counters.write_bytes } else { &counters.read_bytes }, length);
+        Ok(admitted)
     }
 
     /// The extent behind a handle, and its permitted use.

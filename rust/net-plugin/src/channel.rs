@@ -1,0 +1,229 @@
+//! The life of a pair of connections to one peer: listening, connecting, then moving transfers.
+//!
+//! A plugin authenticates nothing, and anyone may connect to its listener. So the first payload in each direction is a
+//! nonce that the two ends have exchanged over TCP.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use weft_cuda::Gpu;
+use weft_sys::memory::Span;
+
+use crate::abi::Handle;
+use crate::connection::{Connection, Dialer, Listener};
+use crate::pipes::{Backlog, Receiver, Sender, Step};
+use crate::ring::Ring;
+use crate::unpacking::Unpacker;
+use crate::{Plugin, PluginError};
+
+/// How long connecting may take: three times what Google's plugin needs.
+const CONNECT_MAX: Duration = Duration::from_secs(15);
+/// How long requests may be pending without any completing. aws-ofi-nccl never reports a dead peer.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// A random number that identifies a channel to its peer.
+pub type Nonce = [u8; 16];
+
+/// The direction of a transfer, seen from this side.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// To the peer.
+    Send,
+    /// From the peer.
+    Receive,
+}
+
+/// What happened to a channel.
+#[derive(Debug)]
+pub enum Event {
+    /// It listens; the peer needs this handle.
+    Listening(Box<Handle>),
+    /// The peer has proved the nonce.
+    Connected {
+        /// Whether the channel moves GPU memory without a copy to the host.
+        is_on_gpu: bool,
+    },
+    /// The oldest transfer of this direction needs its memory no more: it was received, or copied for sending.
+    Moved(Direction),
+    /// It has ended, and accesses no memory any more.
+    Failed(PluginError),
+}
+
+/// The memory of a transfer, which its owner may take back at any time.
+pub trait Memory: Send + Sync {
+    /// Calls `copy` with the memory of these bytes of the transfer, and keeps it valid during that call. The memory of
+    /// a receive may skip the call, which discards the bytes.
+    ///
+    /// # Errors
+    /// The error of `copy`, or the memory was taken back. Either ends the channel.
+    fn lend(
+        &self,
+        bytes: Range<usize>,
+        copy: &mut dyn FnMut(&[Span]) -> Result<(), PluginError>,
+    ) -> Result<(), PluginError>;
+}
+
+/// Sends the nonce, or receives and compares it.
+struct Proof(Nonce, Direction);
+
+impl Memory for Proof {
+    fn lend(
+        &self,
+        _: Range<usize>,
+        copy: &mut dyn FnMut(&[Span]) -> Result<(), PluginError>,
+    ) -> Result<(), PluginError> {
+        let mut bytes = if self.1 == Direction::Send { self.0 } else { Nonce::default() };
+        copy(&[Span::of(&mut bytes)])?;
+        let stranger = || PluginError("another process than the peer connected to the network plugin".to_owned());
+        if bytes == self.0 { Ok(()) } else { Err(stranger()) }
+    }
+}
+
+/// The state of a channel on the driver's thread.
+pub(crate) struct State {
+    plugin: Arc<Plugin>,
+    gpu: Option<Gpu>,
+    device: std::ffi::c_int,
+    unpacks: bool,
+    sender: Option<Sender>,
+    receiver: Option<Receiver>,
+    dialer: Option<Dialer>,
+    listener: Option<Listener>,
+    sends: Backlog,
+    receives: Backlog,
+    /// Whether the nonce was sent, and whether it was received.
+    has_proved: bool,
+    is_trusted: bool,
+    /// When it last began to wait for the plugin.
+    waits_since: Instant,
+}
+
+impl State {
+    /// Listens. The rings are on `gpu` if the plugin can use that; a plugin that unpacks takes GPU 0 by default.
+    pub fn listen(
+        plugin: Arc<Plugin>,
+        gpu: Option<u16>,
+        nonce: Nonce,
+        now: Instant,
+    ) -> Result<(Self, Handle), PluginError> {
+        let gpu = match plugin.needs_and_takes_gpu() {
+            (true, _) => Some(Gpu::open(gpu.unwrap_or(0).into())?),
+            (false, true) => gpu.and_then(|number| Gpu::open(number.into()).ok()),
+            (false, false) => None,
+        };
+        let _context = gpu.map(Gpu::enter);
+        let device = plugin.nearest_device(gpu);
+        let (listener, handle) = Listener::new(&plugin, device.number)?;
+        let (mut sends, mut receives) = (Backlog::default(), Backlog::default());
+        sends.push(Arc::new(Proof(nonce, Direction::Send)), nonce.len());
+        receives.push(Arc::new(Proof(nonce, Direction::Receive)), nonce.len());
+        let state = Self {
+            gpu: gpu.filter(|_| device.takes_gpu_memory || device.unpacks),
+            device: device.number,
+            unpacks: device.unpacks,
+            plugin,
+            sender: None,
+            receiver: None,
+            dialer: None,
+            listener: Some(listener),
+            sends,
+            receives,
+            has_proved: false,
+            is_trusted: false,
+            waits_since: now,
+        };
+        Ok((state, handle))
+    }
+
+    pub fn connect(&mut self, handle: Handle, now: Instant) {
+        self.dialer = Some(Dialer::new(self.device, handle));
+        self.waits_since = now;
+    }
+
+    pub fn push(&mut self, direction: Direction, memory: Arc<dyn Memory>, length: usize, now: Instant) {
+        if !self.is_busy() {
+            self.waits_since = now;
+        }
+        (if direction == Direction::Send { &mut self.sends } else { &mut self.receives }).push(memory, length);
+    }
+
+    /// Whether the plugin is in the middle of `connect`, which cannot be cancelled.
+    pub fn is_dialing(&self) -> bool {
+        self.dialer.is_some()
+    }
+
+    fn is_connecting(&self) -> bool {
+        self.dialer.is_some() || (self.sender.is_some() && self.receiver.is_none())
+    }
+
+    /// Whether it must be advanced.
+    pub fn is_busy(&self) -> bool {
+        let (Some(sender), Some(receiver)) = (&self.sender, &self.receiver) else { return self.is_connecting() };
+        !(sender.is_idle() && receiver.is_idle() && self.sends.is_empty() && self.receives.is_empty())
+    }
+
+    /// Takes one step in each direction. Returns whether anything moved.
+    pub fn advance(&mut self, now: Instant, report: &dyn Fn(Event)) -> Result<bool, PluginError> {
+        let _context = self.gpu.map(Gpu::enter);
+        let has_moved = if self.is_connecting() { self.advance_connecting()? } else { self.advance_pipes(report)? };
+        if has_moved {
+            self.waits_since = now;
+        }
+        let (limit, doing) =
+            if self.is_trusted { (STALL_MAX, "moved nothing") } else { (CONNECT_MAX, "did not connect") };
+        if now.duration_since(self.waits_since) > limit {
+            return Err(PluginError(format!("the network plugin {doing} within {} s", limit.as_secs())));
+        }
+        Ok(has_moved)
+    }
+
+    fn advance_connecting(&mut self) -> Result<bool, PluginError> {
+        if let Some(dialer) = &mut self.dialer
+            && let Some(connection) = dialer.connect(&self.plugin)?
+        {
+            self.dialer = None;
+            self.sender = Some(Sender::new(self.with_ring(connection)?));
+        }
+        if let Some(listener) = &mut self.listener
+            && let Some(connection) = listener.accept()?
+        {
+            self.listener = None;
+            let connection = self.with_ring(connection)?;
+            let gpu = self.gpu.filter(|_| self.unpacks);
+            let unpacker = gpu.map(|gpu| Unpacker::new(gpu, connection.unpack_address())).transpose()?;
+            self.receiver = Some(Receiver::new(connection, unpacker));
+        }
+        Ok(!self.is_connecting())
+    }
+
+    fn with_ring(&self, mut connection: Connection) -> Result<Connection, PluginError> {
+        connection.register(self.plugin.version, Ring::new(self.gpu)?)?;
+        Ok(connection)
+    }
+
+    fn advance_pipes(&mut self, report: &dyn Fn(Event)) -> Result<bool, PluginError> {
+        let (Some(sender), Some(receiver)) = (&mut self.sender, &mut self.receiver) else { return Ok(false) };
+        let sent = sender.step(&mut self.sends)?;
+        if sent == Step::Transfer && std::mem::replace(&mut self.has_proved, true) {
+            report(Event::Moved(Direction::Send));
+        }
+        let received = receiver.step(&mut self.receives)?;
+        if received == Step::Transfer {
+            let is_proof = !std::mem::replace(&mut self.is_trusted, true);
+            report(if is_proof {
+                Event::Connected { is_on_gpu: self.gpu.is_some() }
+            } else {
+                Event::Moved(Direction::Receive)
+            });
+        }
+        Ok(sent.max(received) != Step::Nothing)
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        let _context = self.gpu.map(Gpu::enter);
+        (self.sender, self.receiver, self.listener) = (None, None, None);
+    }
+}
