@@ -28,10 +28,10 @@ pub use cache::read_through::Claim;
 pub use connections::compression::Compression;
 pub use connections::lane::{Lane, Reply, Request, ask, question};
 pub use connections::nonblocking_lane::{Driven, Finished, Forgotten, Outcome, Payload, Submission};
+pub use connections::nonblocking_tcp::TcpDriven;
 pub use connections::retry::Retry;
 pub use connections::round_trip_tiers::Tier;
 pub use connections::spans::{gather, parts, scatter, zero};
-pub use connections::tcp_answers::TcpDriven;
 pub use connections::tcp_connect::{ConnectOptions, TcpLane};
 pub use connections::tls::{
     Authority, COORDINATOR_NAME, CertificateFault, Derived, Encryption, Issued, Tls, TlsConfigError, TlsFault, TlsPart,

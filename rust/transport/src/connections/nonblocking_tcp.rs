@@ -1,7 +1,7 @@
 //! A TCP connection driven without blocking.
 //!
-//! Requests are sent in the order of submission, several small ones in one send, and answered in the same order. A
-//! [`Receiver`] takes the answers, and stores them directly in their destination.
+//! Requests are sent in the order of submission, several small ones in one send, and answered in the same order.
+//! `tcp_answers` receives the answers.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -19,37 +19,21 @@ use crate::connections::damage;
 use crate::connections::nonblocking_lane::{Driven, Finished, Forgotten, Submission};
 use crate::connections::pending_requests::{Body, PendingRequests};
 use crate::connections::stream::Stream;
+use crate::connections::tcp_answers::InputBuffer;
 use crate::{Encryption, Keyring, PeerIdentity, TransportError};
 use weft_sys::spin::SLEEP_SLICE;
 
 /// Most bytes one turn moves in each direction, because other lanes of the same driver wait meanwhile.
 const TURN_BYTES_MAX: usize = 4 << 20;
 
-/// Takes the answers of a connection.
-pub trait Receiver: Send + Sized {
-    /// The transport's name, as shown to people.
-    const TRANSPORT: &'static str;
-
-    /// One step of receiving. Returns whether anything moved.
-    ///
-    /// # Errors
-    /// The connection broke.
-    fn receive(
-        connection: &mut TcpConnection<Self>,
-        finished: &mut Vec<Finished>,
-        budget: &mut usize,
-        wait: Wait,
-    ) -> Result<bool, TransportError>;
-}
-
 /// A connected, authenticated TCP connection that never blocks.
-pub struct TcpConnection<R: Receiver> {
+pub struct TcpDriven {
     pub(crate) stream: Stream,
     pub(crate) peer: PeerIdentity,
     pub(crate) requests: PendingRequests,
     /// The answer being received.
     pub(crate) body: Option<Body>,
-    pub(crate) receiver: R,
+    pub(crate) receiver: InputBuffer,
     /// Whether the peer may compress its answers.
     compression_agreed: bool,
     /// Decides when to compress requests; `None` if that is settled.
@@ -63,9 +47,9 @@ pub struct TcpConnection<R: Receiver> {
     open: bool,
 }
 
-impl<R: Receiver> TcpConnection<R> {
+impl TcpDriven {
     /// A connection before the handshake. Only `label` is known of the peer.
-    pub(crate) fn before_handshake(stream: Stream, label: &str, receiver: R) -> Self {
+    pub(crate) fn before_handshake(stream: Stream, label: &str) -> Self {
         let peer = PeerIdentity { name: label.to_owned(), incarnation: 0 };
         let requests = PendingRequests::default();
         Self {
@@ -73,7 +57,7 @@ impl<R: Receiver> TcpConnection<R> {
             peer,
             requests,
             body: None,
-            receiver,
+            receiver: InputBuffer::new(),
             compression_agreed: false,
             watch: None,
             unless_encrypted: None,
@@ -172,7 +156,8 @@ impl<R: Receiver> TcpConnection<R> {
                 self.requests.prefetch_target();
             }
             let slept = wait == Wait::Yes;
-            let received = into > 0 && R::receive(self, finished, &mut into, std::mem::replace(&mut wait, Wait::No))?;
+            let received =
+                into > 0 && self.receive_answers(finished, &mut into, std::mem::replace(&mut wait, Wait::No))?;
             moved |= sent || received;
             if !(received || sent && self.is_unsent()) || slept || self.requests.outstanding() == 0 {
                 self.was_cut_short = into == 0 || slept;
@@ -182,7 +167,7 @@ impl<R: Receiver> TcpConnection<R> {
     }
 }
 
-impl<R: Receiver> Driven for TcpConnection<R> {
+impl Driven for TcpDriven {
     fn submit(&mut self, mut submission: Submission) {
         self.watch_link(&mut submission.header, submission.payload.len());
         self.requests.submit(submission);
@@ -243,7 +228,7 @@ impl<R: Receiver> Driven for TcpConnection<R> {
     }
 
     fn transport(&self) -> &'static str {
-        R::TRANSPORT
+        "tcp"
     }
 
     fn peer(&self) -> &PeerIdentity {
@@ -259,7 +244,7 @@ impl<R: Receiver> Driven for TcpConnection<R> {
 }
 
 /// The steps of a thread that waits for its answers.
-impl<R: Receiver> TcpConnection<R> {
+impl TcpDriven {
     /// Counts the payload of the next request, and marks its header if compression begins with it.
     pub(crate) fn watch_link(&mut self, header: &mut Header, payload_bytes: usize) {
         // Everything before this request must have left, because it is not compressed.
@@ -290,11 +275,11 @@ impl<R: Receiver> TcpConnection<R> {
     /// Receives, with one call, more of the oldest answer. Returns whether anything moved.
     pub(crate) fn receive_step(&mut self, finished: &mut Vec<Finished>, wait: Wait) -> Result<bool, TransportError> {
         let mut budget = usize::MAX;
-        R::receive(self, finished, &mut budget, wait)
+        self.receive_answers(finished, &mut budget, wait)
     }
 }
 
-impl<R: Receiver> Drop for TcpConnection<R> {
+impl Drop for TcpDriven {
     fn drop(&mut self) {
         self.close();
     }

@@ -9,7 +9,7 @@ use weft_wire::{Flags, HEADER_BYTES, WireError};
 
 use crate::TransportError;
 use crate::connections::nonblocking_lane::Finished;
-use crate::connections::nonblocking_tcp::{Receiver, TcpConnection};
+use crate::connections::nonblocking_tcp::TcpDriven;
 use crate::connections::pending_requests::{Body, PendingRequests, Sink};
 use crate::connections::spans::{gather, parts, scatter};
 
@@ -32,10 +32,25 @@ impl InputBuffer {
     }
 }
 
-/// A connected, authenticated TCP connection that never blocks.
-pub type TcpDriven = TcpConnection<InputBuffer>;
-
 impl TcpDriven {
+    /// One step of receiving. Returns whether anything moved.
+    pub(crate) fn receive_answers(
+        &mut self,
+        finished: &mut Vec<Finished>,
+        budget: &mut usize,
+        wait: Wait,
+    ) -> Result<bool, TransportError> {
+        let mut moved = false;
+        if self.body.is_none() {
+            moved = self.receive_head(finished, budget, wait)?;
+        }
+        if self.body.as_ref().is_some_and(|body| !body.is_complete()) {
+            moved |= self.receive_body(budget, if moved { Wait::No } else { wait })?;
+        }
+        self.finish(finished);
+        Ok(moved)
+    }
+
     /// Receives until a head is complete, and prepares for its body. Returns whether anything moved.
     fn receive_head(
         &mut self,
@@ -227,25 +242,4 @@ impl TcpDriven {
 /// Copies what was received into the memory of the oldest request.
 fn copy_landed(requests: &PendingRequests, into: &mut [u8]) {
     gather(&requests.oldest().expect("a body belongs to the oldest").into, 0, Span::of(into));
-}
-
-impl Receiver for InputBuffer {
-    const TRANSPORT: &'static str = "tcp";
-
-    fn receive(
-        connection: &mut TcpDriven,
-        finished: &mut Vec<Finished>,
-        budget: &mut usize,
-        wait: Wait,
-    ) -> Result<bool, TransportError> {
-        let mut moved = false;
-        if connection.body.is_none() {
-            moved = connection.receive_head(finished, budget, wait)?;
-        }
-        if connection.body.as_ref().is_some_and(|body| !body.is_complete()) {
-            moved |= connection.receive_body(budget, if moved { Wait::No } else { wait })?;
-        }
-        connection.finish(finished);
-        Ok(moved)
-    }
 }

@@ -16,7 +16,6 @@ use crate::connections::base_stream::BaseStream;
 use crate::connections::compression::LinkWatch;
 use crate::connections::damage;
 use crate::connections::stream::Stream;
-use crate::connections::tcp_answers::InputBuffer;
 use crate::connections::waiting_for_answers::BlockingLane;
 use crate::{Identity, Keys, Lane, PeerIdentity, Spin, TcpDriven, TransportError};
 use weft_sys::spin::SLEEP_SLICE;
@@ -53,7 +52,7 @@ impl ConnectOptions {
 }
 
 /// A connected, authenticated TCP connection for a thread that waits, with TLS if this process uses it.
-pub type TcpLane = BlockingLane<InputBuffer>;
+pub type TcpLane = BlockingLane;
 
 impl TcpLane {
     /// Connects to `address` and proves both sides' knowledge of the secret. Errors name the peer `label` until it has
@@ -116,10 +115,8 @@ impl TcpLane {
         let stream = socket::connect(address, &options.socket, options.timeout).map_err(unreachable)?;
         socket::set_waits(&stream, SLEEP_SLICE).map_err(unreachable)?;
         let stream = Stream::new(BaseStream::connect(stream, identity, keys, encrypts, label, deadline)?);
-        let mut lane = Self::over(
-            TcpDriven::before_handshake(stream, label, InputBuffer::new()),
-            Spin::new(options.spin).that_takes_turns(),
-        );
+        let mut lane =
+            Self::over(TcpDriven::before_handshake(stream, label), Spin::new(options.spin).that_takes_turns());
         lane.shake_hands(identity, keys, features, deadline)?;
         Ok(lane)
     }

@@ -14,15 +14,15 @@ use weft_sys::socket::Wait;
 use weft_wire::{Header, Refusal, WireError};
 
 use crate::connections::nonblocking_lane::{Driven, Finished, Outcome, Payload};
-use crate::connections::nonblocking_tcp::{Receiver, TcpConnection};
+use crate::connections::nonblocking_tcp::TcpDriven;
 use crate::connections::pending_requests::check_outstanding;
 use crate::connections::pending_requests::{Body, Recipient};
 use crate::{Lane, PeerIdentity, Reply, Request, Spin, TransportError};
 use weft_sys::spin::Step;
 
 /// A connection with a thread that waits for its answers.
-pub struct BlockingLane<R: Receiver> {
-    pub(crate) connection: TcpConnection<R>,
+pub struct BlockingLane {
+    pub(crate) connection: TcpDriven,
     /// What the handshake has agreed on.
     pub(crate) features: u64,
     spin: Spin,
@@ -30,8 +30,8 @@ pub struct BlockingLane<R: Receiver> {
     posted: u64,
 }
 
-impl<R: Receiver> BlockingLane<R> {
-    pub(crate) fn over(connection: TcpConnection<R>, spin: Spin) -> Self {
+impl BlockingLane {
+    pub(crate) fn over(connection: TcpDriven, spin: Spin) -> Self {
         Self { connection, features: 0, spin, finished: Vec::with_capacity(1), posted: 0 }
     }
 
@@ -132,7 +132,7 @@ impl<R: Receiver> BlockingLane<R> {
     }
 }
 
-impl<R: Receiver> Lane for BlockingLane<R> {
+impl Lane for BlockingLane {
     fn post(&mut self, mut request: Request<'_>, deadline: Instant) -> Result<(), TransportError> {
         self.connection.check_open()?;
         check_outstanding(self.connection.outstanding())?;
@@ -197,7 +197,7 @@ impl<R: Receiver> Lane for BlockingLane<R> {
     }
 }
 
-impl<R: Receiver> fmt::Debug for BlockingLane<R> {
+impl fmt::Debug for BlockingLane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BlockingLane")
             .field("peer", self.connection.peer())
