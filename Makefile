@@ -20,7 +20,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 unexport CONDA_PREFIX PIP_USER PIP_TARGET PIP_PREFIX PYTHONPATH CARGO_BUILD_TARGET
 # `dev` compiles sooner, and `release` is what wheels have.
 PROFILE := dev
-wheel test-gate bench bench-peers bench-caches bench-jobs bench-datasets test-datasets: PROFILE := release
+wheel test-gate test-plugin bench-plugin bench bench-peers bench-caches bench-jobs bench-datasets test-datasets: PROFILE := release
 # Tests start hundreds of processes; each would compile Weft anew where the environment forbids to keep what it compiled.
 unexport PYTHONDONTWRITEBYTECODE
 # Tests and tools of this project find the floors here.

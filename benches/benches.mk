@@ -1,6 +1,6 @@
 # The benchmarks, and the baseline programs (floors) that they compare with. The Makefile at the root includes this file.
 
-.PHONY: bench-datasets bench bench-peers bench-caches bench-jobs scale
+.PHONY: bench-datasets bench bench-peers bench-caches bench-jobs bench-plugin scale
 
 bench-datasets: build  ## the dataset cache against its source, fsspec's simplecache and rclone's cache; as root, needs micromamba
 	@$(SET_UP) arrays sources seaweedfs
@@ -22,6 +22,10 @@ bench-caches: build  ## a cache beside redis and a folder in LMCache's own bench
 bench-jobs: build  ## real programs of gigabytes under weft run and with swap, as root; OPTIONS="--jobs duckdb --modes loopback" selects
 	@$(SET_UP) tools minimap2 $(if $(JOBS_PYTHON),,jobs)
 	@$(PYTHON) -m benches.jobs --python $(or $(JOBS_PYTHON),$(BUILD)/jobs/bin/python) $(OPTIONS)
+
+bench-plugin: build $(BUILD)/floor/plugin  ## the transport tcpx compared with a C program, over NVIDIA's Socket transport or PLUGIN=PATH
+	@$(SET_UP) tools $(if $(PLUGIN),,nccl)
+	@$(FOR_NET_PLUGIN) WEFT_NET_PLUGIN=$(NET_PLUGIN) $(PYTHON) -m benches.net_plugin
 
 scale: build  ## what ten times the nodes, objects, regions, events, adverts and peers cost; fails past twelve times
 	@$(SET_UP) tools

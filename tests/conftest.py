@@ -15,6 +15,7 @@ from harness.unavailable import Unavailable
 from tests.api_client import ApiClient, FakeLender, running_coordinator
 from tests.availability.lab import Lab
 from tests.markers import settings_of
+from tests.net_plugins import net_plugin, strict_libraries  # noqa: F401 - fixtures.
 from tests.short_suite import is_short, may_have_short_tests
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.dataplane import gpu_memory

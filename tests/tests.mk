@@ -1,7 +1,7 @@
 # The checks and test suites. The Makefile at the root includes this file.
 # $(SET_UP) installs what a suite needs: see environments.toml.
 
-.PHONY: lint quick test test-all later-stages test-rust test-python test-fallbacks test-release test-chain coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
+.PHONY: lint quick test test-all later-stages test-rust test-python test-fallbacks test-release test-chain coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu test-plugin check sim chaos
 
 # The Python tests test the other two.
 TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload --exclude weft-run-protocol --exclude weft-run-server
@@ -199,6 +199,17 @@ test-gpu: build  ## GPU memory of 8 B to 1 GiB between two processes; on a GPU w
 	  then echo "weft: testing on this machine's GPU"; export WEFT_CUDA_LIBRARY=libcuda.so.1; \
 	  else echo "weft: no GPU here; testing on a double of its driver, and skipping what needs a real one"; fi; \
 	  $(PYTHON) -m pytest -q -m 'long or not long' tests/hardware tests/dataplane/test_gpu_transfers.py tests/process/transfers/test_gpu_processes.py
+
+# NVIDIA's Socket transport on loopback, unless PLUGIN names another library.
+NET_PLUGIN = $(or $(PLUGIN),$(abspath $(BUILD))/nccl/socket.so)
+FOR_NET_PLUGIN = $(if $(PLUGIN),,NCCL_SOCKET_IFNAME=lo)
+
+test-plugin: build libweft  ## the transfer tests over NVIDIA's Socket transport, or over the NCCL network plugin PLUGIN=PATH
+	@$(SET_UP) tools $(if $(PLUGIN),,nccl)
+	@if $(PYTHON) -c 'import ctypes, sys; sys.exit(ctypes.CDLL("libcuda.so.1").cuInit(0))' 2>/dev/null; \
+	  then export WEFT_CUDA_LIBRARY=libcuda.so.1; fi; \
+	  $(FOR_NET_PLUGIN) WEFT_TEST_NET_PLUGIN=$(NET_PLUGIN) $(PYTHON) -m pytest -q -m 'long or not long' -k tcpx \
+	  tests/process/transfers tests/dataplane/test_large_transfers.py tests/dataplane/test_gpu_transfers.py
 
 sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
 	@$(SET_UP) tools stress

@@ -18,6 +18,7 @@ import pytest
 
 from harness.gpu.driver import DlpackArray, Driver, GpuArray
 from tests.dataplane.test_gpu_text import random_block
+from tests.net_plugins import prepare
 from weft.client import uccl
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.endpoint_metadata import Metadata
@@ -29,8 +30,10 @@ KINDS = [("gpu", "gpu"), ("gpu", "cpu"), ("cpu", "gpu")]
 SIZES = [8, 4096, 70_001, (5 << 20) + 3]
 
 
-@pytest.fixture(params=[None, "tcp"], ids=["neighbours", "tcp"])
+@pytest.fixture(params=[None, "tcp", "tcpx"], ids=["neighbours", "tcp", "tcpx"])
 def connection(request: pytest.FixtureRequest) -> Iterator[tuple[Endpoint, Peer, Peer]]:
+    prepare(request, request.param)
+
     def endpoint(name: str) -> Endpoint:
         return Endpoint.listen(secret=SECRET, name=name, transport=request.param)
 

@@ -5,14 +5,16 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.net_plugins import prepare
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.model.errors import OutOfRange
 
 GIB = 1 << 30
 
 
-@pytest.fixture(params=["tcp", "ipc"])
+@pytest.fixture(params=["tcp", "ipc", "tcpx"])
 def connection(request: pytest.FixtureRequest) -> Iterator[tuple[Endpoint, Peer]]:
+    prepare(request, request.param)
     with (
         Endpoint.listen(secret=b"tests", transport=request.param) as owner,
         Endpoint.listen(secret=b"tests", transport=request.param) as other,

@@ -94,6 +94,11 @@ static void call(int from_server, int to_server) {
 static void check_metadata() {
     const std::vector<uint8_t> ipv6{'W', 'E', 'P', 1, 6, 1, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1};
     CHECK(tcpx::Endpoint::parse_metadata(ipv6) == std::make_tuple(std::string("::1"), uint16_t(258), 0));
+    const std::vector<uint8_t> uccl_ipv4{10, 0, 0, 7, 1, 2, 3, 0, 0, 0};
+    CHECK(tcpx::Endpoint::parse_metadata(uccl_ipv4) == std::make_tuple(std::string("10.0.0.7"), uint16_t(258), 3));
+    std::vector<uint8_t> uccl_ipv6(ipv6.begin() + 7, ipv6.end());
+    uccl_ipv6.insert(uccl_ipv6.end(), uccl_ipv4.begin() + 4, uccl_ipv4.end());
+    CHECK(tcpx::Endpoint::parse_metadata(uccl_ipv6) == std::make_tuple(std::string("::1"), uint16_t(258), 3));
     for (size_t size = 0; size < ipv6.size(); ++size) {
         try {
             tcpx::Endpoint::parse_metadata({ipv6.begin(), ipv6.begin() + size});

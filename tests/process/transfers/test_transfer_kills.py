@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 import weft
+from tests.net_plugins import prepare
 from tests.process.conftest import stop
 from weft.cli.demo.crew import Child, Crew
 from weft.dataplane.endpoint import Advert, Endpoint, Peer
@@ -60,6 +61,12 @@ def chance() -> random.Random:
     seed = int(os.environ.get("WEFT_TEST_SEED", random.randrange(2**32)))
     print(f"seed {seed}")
     return random.Random(seed)
+
+
+@pytest.fixture(params=["tcp", "tcpx", "ipc"])
+def transport(request: pytest.FixtureRequest) -> str:
+    prepare(request, request.param)
+    return str(request.param)
 
 
 class Load:
@@ -132,7 +139,6 @@ def start_partner(crew: Crew, transport: str, name: str) -> tuple[Child, bytes, 
     return child, bytes.fromhex(metadata), weft.Advert(bytes.fromhex(advert))
 
 
-@pytest.mark.parametrize("transport", ["tcp", "tcpx", "ipc"])
 def test_calls_to_stopped_owner_meet_deadlines(crew: Crew, chance: random.Random, transport: str) -> None:
     child, metadata, advert = start_partner(crew, transport, "owner")
     with Endpoint.listen(secret=b"tests", transport=transport) as endpoint:
@@ -149,7 +155,6 @@ def test_calls_to_stopped_owner_meet_deadlines(crew: Crew, chance: random.Random
         assert load.done >= before + 20, "transfers do not go on after the owner does"
 
 
-@pytest.mark.parametrize("transport", ["tcp", "ipc"])
 def test_killed_owner_fails_transfers_and_can_be_replaced(crew: Crew, chance: random.Random, transport: str) -> None:
     with Endpoint.listen(secret=b"tests", transport=transport) as endpoint:
         for life in range(4):
@@ -166,7 +171,6 @@ def test_killed_owner_fails_transfers_and_can_be_replaced(crew: Crew, chance: ra
         assert endpoint.status().transfers == 0
 
 
-@pytest.mark.parametrize("transport", ["tcp", "ipc"])
 def test_killed_writers_change_only_their_own_slices(crew: Crew, chance: random.Random, transport: str) -> None:
     memory = bytearray(b"\xff") * (6 * SLICE)
     with Endpoint.listen(secret=b"tests", transport=transport) as owner, owner.register(memory) as registered:
@@ -231,7 +235,6 @@ with Endpoint.listen(secret=b"tests", name="mirror", transport=sys.argv[1]) as e
 """
 
 
-@pytest.mark.parametrize("transport", ["tcp", "ipc"])
 def test_stopped_peer_echoes_messages_whole_and_in_order(crew: Crew, chance: random.Random, transport: str) -> None:
     child = crew.start("mirror", "-c", MIRROR, transport)
     metadata = bytes.fromhex(child.line_with("mirror ", 30).split()[1])
@@ -274,7 +277,6 @@ def test_stopped_peer_echoes_messages_whole_and_in_order(crew: Crew, chance: ran
             stopping.join(10)
 
 
-@pytest.mark.parametrize("transport", ["tcp", "ipc"])
 def test_closing_endpoint_with_stopped_peer_is_fast(crew: Crew, transport: str) -> None:
     child, metadata, advert = start_partner(crew, transport, "owner")
     endpoint = Endpoint.listen(secret=b"tests", transport=transport)

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import weft
+from tests.net_plugins import await_plugin, prepare
 from tests.process.conftest import state_of, stop
 from weft.cli.demo.crew import Child, Crew
 from weft.dataplane.endpoint import Endpoint, Peer
@@ -39,9 +40,12 @@ class Partner:
         assert self.peer.transport == transport
 
 
-@pytest.fixture(params=["tcp", "ipc", "ipc allocated"])
+@pytest.fixture(params=["tcp", "ipc", "ipc allocated", "tcpx"])
 def partner(crew: Crew, request: pytest.FixtureRequest) -> Iterator[Partner]:
+    prepare(request, request.param)
     made = Partner(crew, *request.param.split())
+    if request.param == "tcpx":
+        await_plugin(made.endpoint, made.peer, made.advert)
     yield made
     made.endpoint.close()
 
@@ -133,7 +137,7 @@ def test_transfers_with_stopped_peer_time_out(partner: Partner) -> None:
     started = time.monotonic()
     transfers = [partner.peer.notify(b"hash", timeout_ms=700), partner.peer.recv(bytearray(10), timeout_ms=700)]
     transfers += [partner.peer.send(b"x", timeout_ms=700)]
-    if partner.peer.transport == "tcp":
+    if partner.peer.transport != "ipc":
         transfers += [partner.peer.read(partner.advert, bytearray(SIZE), timeout_ms=700) for _ in range(4)]
         transfers += [partner.peer.write(partner.advert, bytes(SIZE), timeout_ms=700) for _ in range(4)]
         with pytest.raises(TimedOut):
@@ -155,7 +159,7 @@ def test_transfers_with_stopped_peer_time_out(partner: Partner) -> None:
 @pytest.mark.parametrize("given_up", ["peer", "endpoint"])
 def test_closing_ends_calls_waiting_for_stopped_peer(partner: Partner, given_up: str) -> None:
     calls: list[Callable[[], object]] = [lambda: partner.peer.ask(1 << 40, b"")]
-    if partner.peer.transport == "tcp":
+    if partner.peer.transport != "ipc":
         calls += [
             lambda: partner.peer.read_now(partner.advert, bytearray(10)),
             lambda: partner.peer.write_now(partner.advert, b"x"),
