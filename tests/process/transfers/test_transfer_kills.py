@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 import weft
-from tests.net_plugins import prepare
+from tests.net_plugins import plugin_bytes
 from tests.process.conftest import stop
 from weft.cli.demo.crew import Child, Crew
 from weft.dataplane.endpoint import Advert, Endpoint, Peer
@@ -30,7 +30,8 @@ TIMEOUT_MS = 500
 # What a busy machine may add to a deadline.
 SLACK_S = 4.0
 
-pytestmark = pytest.mark.process
+# Children inherit the plugin only if it is named before their crew is made.
+pytestmark = [pytest.mark.process, pytest.mark.usefixtures("net_plugin")]
 
 # Writes its own number, and nothing else, into its own slice.
 WRITER = """
@@ -65,7 +66,6 @@ def chance() -> random.Random:
 
 @pytest.fixture(params=["tcp", "tcpx", "ipc"])
 def transport(request: pytest.FixtureRequest) -> str:
-    prepare(request, request.param)
     return str(request.param)
 
 
@@ -153,6 +153,7 @@ def test_calls_to_stopped_owner_meet_deadlines(crew: Crew, chance: random.Random
             time.sleep(0.01)
         load.end()
         assert load.done >= before + 20, "transfers do not go on after the owner does"
+        assert (plugin_bytes(endpoint) > 0) == (transport == "tcpx")
 
 
 def test_killed_owner_fails_transfers_and_can_be_replaced(crew: Crew, chance: random.Random, transport: str) -> None:

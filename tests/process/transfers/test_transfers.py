@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import weft
-from tests.net_plugins import await_plugin, prepare
+from tests.net_plugins import await_plugin
 from tests.process.conftest import state_of, stop
 from weft.cli.demo.crew import Child, Crew
 from weft.dataplane.endpoint import Endpoint, Peer
@@ -25,7 +25,8 @@ from weft.model.errors import Busy, Failed, TimedOut, WeftError
 PROGRAM = Path(__file__).parents[1] / "programs" / "partner.py"
 SIZE = 16 << 20
 
-pytestmark = pytest.mark.process
+# Children inherit the plugin only if it is named before their crew is made.
+pytestmark = [pytest.mark.process, pytest.mark.usefixtures("net_plugin")]
 
 
 class Partner:
@@ -42,7 +43,6 @@ class Partner:
 
 @pytest.fixture(params=["tcp", "ipc", "ipc allocated", "tcpx"])
 def partner(crew: Crew, request: pytest.FixtureRequest) -> Iterator[Partner]:
-    prepare(request, request.param)
     made = Partner(crew, *request.param.split())
     if request.param == "tcpx":
         await_plugin(made.endpoint, made.peer, made.advert)
