@@ -67,8 +67,8 @@ impl Gpu {
     /// The GPU has too little.
     pub fn allocate(self, bytes: usize) -> Result<GpuAllocation, CudaError> {
         let mut address = 0;
-        // SAFETY: the result is live for the call.
         self.0.within(|driver| {
+            // SAFETY: the result is live for the call.
             driver.check(unsafe { (driver.allocate)(&raw mut address, bytes) }, "allocating GPU memory")
         })?;
         let memory = GpuMemory::take(address, bytes, Work::None).inspect_err(|_| self.free(address))?;

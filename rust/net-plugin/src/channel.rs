@@ -14,6 +14,7 @@ use crate::abi::Handle;
 use crate::connection::{Connection, Dialer, Listener};
 use crate::pipes::{Backlog, Receiver, Sender, Step};
 use crate::ring::Ring;
+use crate::transfer::{Direction, Memory};
 use crate::unpacking::Unpacker;
 use crate::{Plugin, PluginError};
 
@@ -24,15 +25,6 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// A random number that identifies a channel to its peer.
 pub type Nonce = [u8; 16];
-
-/// The direction of a transfer, seen from this side.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    /// To the peer.
-    Send,
-    /// From the peer.
-    Receive,
-}
 
 /// What happened to a channel.
 #[derive(Debug)]
@@ -48,20 +40,6 @@ pub enum Event {
     Moved(Direction),
     /// It has ended, and accesses no memory any more.
     Failed(PluginError),
-}
-
-/// The memory of a transfer, which its owner may take back at any time.
-pub trait Memory: Send + Sync {
-    /// Calls `copy` with the memory of these bytes of the transfer, and keeps it valid during that call. The memory of
-    /// a receive may skip the call, which discards the bytes.
-    ///
-    /// # Errors
-    /// The error of `copy`, or the memory was taken back. Either ends the channel.
-    fn lend(
-        &self,
-        bytes: Range<usize>,
-        copy: &mut dyn FnMut(&[Span]) -> Result<(), PluginError>,
-    ) -> Result<(), PluginError>;
 }
 
 /// Sends the nonce, or receives and compares it.

@@ -9,9 +9,9 @@ use weft_sys::memory::Span;
 
 use crate::PluginError;
 use crate::abi::{self, DeviceHandle, Handle, Object, Table, check};
-use crate::channel::Direction;
 use crate::plugin::{Plugin, Version};
 use crate::ring::Ring;
+use crate::transfer::Direction;
 
 /// Sends and receives match by order, so one tag is enough.
 const TAG: c_int = 0;

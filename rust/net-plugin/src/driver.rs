@@ -13,7 +13,8 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
 use crate::abi::Handle;
-use crate::channel::{Direction, Event, Memory, Nonce, State};
+use crate::channel::{Event, Nonce, State};
+use crate::transfer::{Direction, Memory};
 use crate::{Plugin, PluginError};
 
 /// Most channels of one endpoint. Each has two rings of 4 MiB.

@@ -19,15 +19,17 @@ mod driver;
 mod pipes;
 mod plugin;
 mod ring;
+mod transfer;
 mod unpacking;
 
 use std::fmt;
 
 pub use abi::Handle;
-pub use channel::{Direction, Event, Memory, Nonce};
+pub use channel::{Event, Nonce};
 pub use driver::{Channel, Driver};
 pub use plugin::{LIBRARY_VARIABLE, Plugin};
 pub use ring::PIECE_BYTES;
+pub use transfer::{Direction, Memory};
 
 /// Why a plugin cannot be used, in one sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]

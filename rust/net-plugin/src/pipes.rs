@@ -10,9 +10,9 @@ use std::sync::Arc;
 use weft_sys::memory::Span;
 
 use crate::PluginError;
-use crate::channel::Memory;
 use crate::connection::{Connection, Request};
 use crate::ring::{self, PIECE_BYTES, SLOTS};
+use crate::transfer::Memory;
 use crate::unpacking::Unpacker;
 
 /// What one step achieved.

@@ -16,7 +16,7 @@ use crate::calls::caller_lane::OpenLane;
 use crate::ipc::IpcTransport;
 use crate::link::rdma::Rdma;
 use crate::link::status::{Facts, LinkStatus};
-use crate::link::tcpx::PluginTransport;
+use crate::link::tcpx::{NOT_SELECTED, PluginTransport, Tcpx};
 use crate::link::{CALLER_LANES_MAX, FastTransport, Link};
 use crate::progress::Command;
 use crate::{Endpoint, Failure};
@@ -91,6 +91,20 @@ impl Endpoint {
             .map_err(|error| Failure { detail: reason(&error), ..Failure::of(&error) })?;
         self.mailbox.put(Command::TransportChanged(link.number));
         Ok(())
+    }
+
+    /// Selects `tcpx` for new links, and loads the plugin that the environment names. Without a usable one, those links
+    /// use only TCP, and [`Endpoint::net_plugin`] says why. Calling it twice does nothing more.
+    pub fn use_net_plugin(&self) {
+        self.router.tcpx.get_or_init(|| Arc::new(Tcpx::load(Arc::clone(&self.identity), Arc::downgrade(&self.server))));
+    }
+
+    /// Describes the network plugin in use.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub fn net_plugin(&self) -> Result<String, String> {
+        Ok(self.router.tcpx.get().ok_or(NOT_SELECTED)?.driver()?.plugin().to_string())
     }
 
     /// Starts using an RDMA device, for transports selected from now on and for peers that ask. Returns the record to

@@ -14,6 +14,7 @@ pub(crate) mod checksummed_stream;
 pub(crate) mod compression;
 pub(crate) mod damage;
 pub(crate) mod duplex;
+pub(crate) mod input_buffer;
 pub(crate) mod lane;
 pub(crate) mod nonblocking_lane;
 pub(crate) mod nonblocking_tcp;

@@ -16,10 +16,10 @@ use weft_wire::{Flags, HEADER_BYTES, Header, Kind, WireError};
 use crate::connections::base_stream::BaseStream;
 use crate::connections::compression::LinkWatch;
 use crate::connections::damage;
+use crate::connections::input_buffer::InputBuffer;
 use crate::connections::nonblocking_lane::{Driven, Finished, Forgotten, Submission};
 use crate::connections::pending_requests::{Body, PendingRequests};
 use crate::connections::stream::Stream;
-use crate::connections::tcp_answers::InputBuffer;
 use crate::{Encryption, Keyring, PeerIdentity, TransportError};
 use weft_sys::spin::SLEEP_SLICE;
 

@@ -8,29 +8,14 @@ use weft_sys::socket::{self, Wait};
 use weft_wire::{Flags, HEADER_BYTES, WireError};
 
 use crate::TransportError;
+use crate::connections::input_buffer::INPUT_BYTES;
 use crate::connections::nonblocking_lane::Finished;
 use crate::connections::nonblocking_tcp::TcpDriven;
 use crate::connections::pending_requests::{Body, PendingRequests, Sink};
 use crate::connections::spans::{gather, parts, scatter};
 
-/// The buffer for several small answers in one receive.
-const INPUT_BYTES: usize = 32 << 10;
 /// From this size on an answer is received in place: copying it would cost more than the saved system call.
 const DIRECT_BYTES_MIN: usize = 8 << 10;
-
-/// A buffer for small answers, and which of its bytes were not used yet.
-pub struct InputBuffer {
-    input: Box<[u8]>,
-    start: usize,
-    end: usize,
-}
-
-impl InputBuffer {
-    /// An empty buffer.
-    pub fn new() -> Self {
-        Self { input: vec![0; INPUT_BYTES].into_boxed_slice(), start: 0, end: 0 }
-    }
-}
 
 impl TcpDriven {
     /// One step of receiving. Returns whether anything moved.

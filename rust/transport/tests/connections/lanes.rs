@@ -89,7 +89,7 @@ impl Lane for OneAtATime {
     }
 }
 
-const LANES: [Way; 7] = [
+const LANES: [Way; 5] = [
     Way { name: "tcp", tls: false, connect: tcp, served: true },
     Way { name: "tcp under TLS", tls: true, connect: under_tls, served: true },
     Way { name: "compressed tcp", tls: false, connect: compressed, served: true },

@@ -1,28 +1,23 @@
-//! Connects lanes, offers the plugin on each, and pauses those offers after a failure.
+//! Connects lanes, and offers the plugin on each.
 
 use std::net::SocketAddr;
-use std::sync::mpsc::{self, Receiver};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use weft_net_plugin::{Channel, Event, Handle, Nonce, PIECE_BYTES};
+use weft_net_plugin::{Event, Handle, Nonce, PIECE_BYTES};
 use weft_sys::clock;
-use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::readiness::Waker;
 use weft_transport::{ConnectOptions, Driven, Identity, PeerIdentity, TcpDriven, TcpLane, TransportError};
 use weft_wire::{PLUGIN_TOPIC, PluginRequest};
 
-use super::lane::PluginLane;
-use super::{NOT_SELECTED, Tcpx};
+use super::health::Health;
+use super::lane::{Offered, PluginLane};
 use crate::link::{Link, of_incarnation};
 use crate::{Endpoint, FastTransport};
 
 /// How long a new lane waits for the plugin. EFA connects in 0.1 s; Google's plugin takes 5 s, and TCP is used meanwhile.
 const CONNECT_WAIT: Duration = Duration::from_millis(250);
-/// The pause after a failure; each next one is twice as long, until a transfer succeeds.
-const PAUSE_FIRST: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Connects lanes to one peer.
 pub struct PluginTransport {
@@ -34,47 +29,6 @@ pub struct PluginTransport {
     health: Arc<Health>,
 }
 
-/// Whether the plugin works with one peer. All lanes to that peer share it.
-pub struct Health {
-    tcpx: Option<Arc<Tcpx>>,
-    /// The last failure, unless a transfer has succeeded since.
-    setback: Mutex<Option<Setback>>,
-}
-
-struct Setback {
-    reason: String,
-    pause: Duration,
-    retry_at: Instant,
-}
-
-/// A channel that the peer has agreed to, and what its driver reports.
-pub struct Offered {
-    pub channel: Channel,
-    /// At most one event for each outstanding request, and three more.
-    pub events: Receiver<Event>,
-}
-
-impl Health {
-    /// Whether a new lane would offer the plugin.
-    pub fn is_due(&self) -> bool {
-        self.tcpx.as_ref().is_some_and(|tcpx| tcpx.driver.is_ok() && tcpx.driver().is_ok())
-            && self.setback.lock_unpoisoned().as_ref().is_none_or(|setback| clock::now() >= setback.retry_at)
-    }
-
-    pub fn fail(&self, reason: String) {
-        let (mut setback, now) = (self.setback.lock_unpoisoned(), clock::now());
-        // Lanes that fail for one cause count once.
-        if setback.as_ref().is_none_or(|earlier| now >= earlier.retry_at) {
-            let pause = setback.as_ref().map_or(PAUSE_FIRST, |earlier| (earlier.pause * 2).min(PAUSE_MAX));
-            *setback = Some(Setback { reason, pause, retry_at: now + pause });
-        }
-    }
-
-    pub fn succeed(&self) {
-        self.setback.lock_unpoisoned().take_if(|setback| clock::now() >= setback.retry_at);
-    }
-}
-
 impl PluginTransport {
     pub fn new(endpoint: &Endpoint, link: &Link) -> Self {
         Self {
@@ -83,7 +37,7 @@ impl PluginTransport {
             identity: Arc::clone(&endpoint.identity),
             connect: endpoint.connect.clone(),
             gpu: endpoint.router.gpu(),
-            health: Arc::new(Health { tcpx: endpoint.router.tcpx.get().cloned(), setback: Mutex::default() }),
+            health: Arc::new(Health::new(endpoint.router.tcpx.get().cloned())),
         }
     }
 
@@ -94,7 +48,7 @@ impl PluginTransport {
 
     /// Listens, exchanges handles with the peer, and starts to connect.
     fn offer(&self, tcp: &mut TcpLane, waker: &Arc<Waker>, until: Instant) -> Result<Offered, String> {
-        let driver = self.health.tcpx.as_ref().ok_or(NOT_SELECTED)?.driver()?;
+        let driver = self.health.driver()?;
         let mut nonce = Nonce::default();
         weft_sys::random::fill(&mut nonce).map_err(|error| format!("cannot get random bytes: {error}"))?;
         let ((reporter, events), waker) = (mpsc::channel(), Arc::clone(waker));
@@ -143,7 +97,6 @@ impl FastTransport for PluginTransport {
     }
 
     fn trouble(&self) -> Option<String> {
-        let Some(tcpx) = &self.health.tcpx else { return Some(NOT_SELECTED.to_owned()) };
-        tcpx.driver().err().or_else(|| Some(self.health.setback.lock_unpoisoned().as_ref()?.reason.clone()))
+        self.health.trouble()
     }
 }

@@ -4,10 +4,11 @@ use std::cell::Cell;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use weft_net_plugin::{Direction, Event, Memory, PluginError};
+use weft_net_plugin::{Channel, Direction, Event, Memory, PluginError};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Span, Spans};
 use weft_sys::readiness::{self, Interest, Poller, Waker};
@@ -16,13 +17,20 @@ use weft_transport::{
 };
 use weft_wire::{Code, Header, Kind, PLUGIN_TOPIC, PluginRequest, Range, Refusal};
 
-use super::dialing::{Health, Offered};
+use super::health::Health;
 
 /// Smaller payloads of host memory stay on TCP, where they need one round trip instead of two. An estimate: no network
 /// card was measured.
 const PLUGIN_BYTES_MIN: u64 = 64 << 10;
 /// The TCP connection's token in the poller.
 const TCP: u64 = 0;
+
+/// A channel that the peer has agreed to, and what its driver reports.
+pub struct Offered {
+    pub channel: Channel,
+    /// At most one event for each outstanding request, and three more.
+    pub events: Receiver<Event>,
+}
 
 /// The memory of a request, until the request is forgotten.
 struct Loan {

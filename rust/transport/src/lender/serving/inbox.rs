@@ -8,7 +8,7 @@ use weft_sys::clock;
 use weft_sys::lock::{MutexExt, wait_until};
 use weft_wire::{Code, Refusal};
 
-use super::SideChannel;
+use super::admitted::Admit;
 
 /// Most messages kept; beyond that, senders are told to retry later.
 const MESSAGES_MAX: usize = 1024;
@@ -57,6 +57,18 @@ pub trait MessageSink: Send + Sync {
     fn side_channel(&self) -> Option<Box<dyn SideChannel>> {
         None
     }
+}
+
+/// Handles one connection's messages of [`weft_wire::PLUGIN_TOPIC`], on the thread that serves it. It must never block.
+///
+/// It uses the handles that the connection has opened, and is dropped with it. So it needs no sessions or leases of its
+/// own, and a dead peer is detected where it always is.
+pub trait SideChannel: Send {
+    /// Returns the answer, or `None` if it will pass one to [`super::Server::answer`] later.
+    ///
+    /// # Errors
+    /// The refusal to send.
+    fn take(&mut self, message: &[u8], ticket: Ticket, admit: Admit<'_>) -> Result<Option<Vec<u8>>, Refusal>;
 }
 
 #[derive(Default)]

@@ -4,6 +4,7 @@
 //! is checked where the memory is, against handle, range, rights, time and generation. If it fails, it is refused with
 //! an explanation and counted, and other connections are not affected.
 
+mod admitted;
 mod answer;
 mod connection;
 mod counters;
@@ -20,15 +21,14 @@ mod requests;
 mod server;
 mod server_config;
 mod server_state;
-mod side_channel;
 mod unencrypted_peers;
 mod without_rdma;
 
+pub use admitted::{Admit, Admitted};
 pub(crate) use answer::Answer;
 pub use counters::Counters;
 pub use grants::Granted;
-pub use inbox::{Inbox, Message, MessageSink, Ticket};
+pub use inbox::{Inbox, Message, MessageSink, SideChannel, Ticket};
 pub use server::Server;
 pub use server_config::ServerConfig;
-pub use side_channel::{Admit, Admitted, SideChannel};
 pub use without_rdma::RESERVED_TOPICS;

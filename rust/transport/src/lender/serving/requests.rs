@@ -14,12 +14,12 @@ use weft_wire::{
 };
 
 use super::Counters;
+use super::admitted::Admitted;
 use super::answer::Answer;
 use super::grants::{lost, read_only, still_good};
-use super::inbox::{Message, MessageSink, Ticket};
+use super::inbox::{Message, MessageSink, SideChannel, Ticket};
 use super::incoming_writes::{Landing, Target};
 use super::server_state::Shared;
-use super::side_channel::{Admitted, SideChannel};
 use super::without_rdma::RESERVED_TOPICS;
 use crate::cache::serving::CacheSession;
 use crate::{Compression, Extent, Keys, PageState, PeerIdentity};
