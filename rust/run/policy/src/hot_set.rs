@@ -23,15 +23,25 @@ const RETURNS: u64 = 256;
 const ZONE_BLOCKS: u32 = 64;
 /// A neighbour counts as used if it is touched before this part of the limit has arrived. In a longer time, any page may be.
 const SOON_PART: u64 = 16;
-/// Readahead pays where this share of the neighbours is used. It is above half, so that no stride of the hot set reaches it.
-const DENSE_PERCENT: u64 = 55;
+/// From this share of early returns on, readahead is displacing a working set, and not only data that is streamed.
+const SEVERE_PERCENT: u64 = 20;
+/// Until then, readahead pays if it saves a fault in a cluster. Afterwards it must beat every stride of the hot set.
+const MILD: Demands = Demands { dense_percent: 15, sample_blocks: 127 };
+const SEVERE: Demands = Demands { dense_percent: 62, sample_blocks: 31 };
 /// A zone's estimate follows about so many of its last clusters.
 const ZONE_CLUSTERS: u64 = 16;
-/// In a dense zone, one block in so many still gets no readahead, to show when that ends. It is prime, to follow no stride.
-const SAMPLE_BLOCKS: u32 = 31;
 /// The fixed-point unit of the averages.
 const ONE: u64 = 256;
 const CLUSTERS: usize = 4;
+
+/// What a zone must show to get readahead.
+#[derive(Clone, Copy)]
+struct Demands {
+    /// It is *dense* if this share of the neighbours is used.
+    dense_percent: u64,
+    /// One block in so many still gets no readahead, to show when that ends. It is prime, to follow no stride.
+    sample_blocks: u32,
+}
 
 /// How the pages of one block have returned.
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,18 +95,25 @@ pub struct HotSet {
     /// How many of the last [`RETURNS`] were early, in units of [`ONE`].
     early: u64,
     zones: BTreeMap<u32, Zone>,
+    /// The samples of all zones, which stand for one that has none yet.
+    all: Zone,
 }
 
 impl HotSet {
     /// Whether zones decide about readahead now.
-    pub fn is_contended(&self) -> bool {
+    fn is_contended(&self) -> bool {
         100 * self.early >= CONTENDED_PERCENT * RETURNS * ONE
+    }
+
+    /// Whether only zones that use most of their pages get readahead now.
+    pub fn is_severe(&self) -> bool {
+        100 * self.early >= SEVERE_PERCENT * RETURNS * ONE
     }
 
     /// Whether a fault on this evicted page gets no neighbours, unless it continues a scan.
     pub fn withholds(&self, page: Pages, block: &Block) -> bool {
         self.is_contended()
-            && (page.block.is_multiple_of(SAMPLE_BLOCKS)
+            && (page.block.is_multiple_of(self.demands().sample_blocks)
                 || block.returns.sampled_at[cluster_of(page)].is_some()
                 || !self.is_dense(page.block))
     }
@@ -113,7 +130,9 @@ impl HotSet {
         if is_at_once && (pages.count() == 1 || self.is_contended() && self.is_dense(pages.block)) {
             returns.hot |= pages.bits;
         }
-        if pages.count() == 1 && self.withholds(pages, block) {
+        // A scan that single faults have led up to is taken to use the rest of its cluster.
+        let is_led_up_to = block.returns.latest.is_power_of_two() && pages.bits & neighbours(block.returns.latest) != 0;
+        if (pages.count() == 1 || is_led_up_to) && self.withholds(pages, block) {
             self.measure(pages, block, &mut returns.sampled_at[cluster_of(pages)], now);
         }
         self.early = self.early - self.early / RETURNS + if is_early { ONE } else { 0 };
@@ -136,23 +155,40 @@ impl HotSet {
         self.zones.remove(&(block / ZONE_BLOCKS));
     }
 
+    fn demands(&self) -> Demands {
+        if self.is_severe() { SEVERE } else { MILD }
+    }
+
     fn is_dense(&self, block: u32) -> bool {
-        self.zones.get(&(block / ZONE_BLOCKS)).is_some_and(|zone| 100 * zone.used >= DENSE_PERCENT * zone.withheld)
+        let zone = self.zones.get(&(block / ZONE_BLOCKS)).unwrap_or(&self.all);
+        zone.withheld > 0 && 100 * zone.used >= self.demands().dense_percent * zone.withheld
     }
 
     /// The first page of a cluster begins a sample, and each further one is a neighbour that was used.
-    fn measure(&mut self, page: Pages, block: &Block, sampled_at: &mut Option<NonZeroU64>, now: Moment) {
-        let cluster = page.with(cluster_bits(cluster_of(page)));
-        let neighbours = cluster.and(block.stored & !page.bits).count();
-        if cluster.and(block.resident).bits == 0 && neighbours > 0 {
-            let zone = self.zones.entry(page.block / ZONE_BLOCKS).or_default();
-            zone.withheld = zone.withheld - zone.withheld / ZONE_CLUSTERS + neighbours * ONE;
-            zone.used -= zone.used / ZONE_CLUSTERS;
+    fn measure(&mut self, pages: Pages, block: &Block, sampled_at: &mut Option<NonZeroU64>, now: Moment) {
+        let cluster = pages.with(cluster_bits(cluster_of(pages)));
+        let others = cluster.and(block.stored & !pages.bits).count();
+        let is_first = cluster.and(block.resident).bits == 0 && pages.count() == 1 && others > 0;
+        let is_soon = sampled_at.is_some_and(|at| now.arrivals - at.get() < now.limit / SOON_PART);
+        if !is_first && !is_soon {
+            return;
+        }
+        for zone in [self.zones.entry(pages.block / ZONE_BLOCKS).or_insert(self.all), &mut self.all] {
+            if is_first {
+                zone.withheld = zone.withheld - zone.withheld / ZONE_CLUSTERS + others * ONE;
+                zone.used -= zone.used / ZONE_CLUSTERS;
+            } else {
+                zone.used += cluster.and(pages.bits).count() * ONE;
+            }
+        }
+        if is_first {
             *sampled_at = NonZeroU64::new(now.arrivals);
-        } else if sampled_at.is_some_and(|at| now.arrivals - at.get() < now.limit / SOON_PART) {
-            self.zones.entry(page.block / ZONE_BLOCKS).and_modify(|zone| zone.used += ONE);
         }
     }
+}
+
+fn neighbours(bits: u64) -> u64 {
+    bits << 1 | bits >> 1
 }
 
 fn cluster_of(page: Pages) -> usize {

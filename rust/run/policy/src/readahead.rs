@@ -140,7 +140,7 @@ impl AddressSpace {
         if !(is_new || is_long || continues) && hot_set.withholds(Pages::one(page), self.block(resident.block)) {
             return aligned(1);
         }
-        let is_trusted = is_new || is_long || hot_set.is_contended() || !self.is_refaulting();
+        let is_trusted = is_new || is_long || hot_set.is_severe() || !self.is_refaulting();
         let is_scan = is_trusted && run >= RUN_PAGES_MIN && below.min(above) < RUN_PAGES_MIN;
         let len = if is_scan { (run / RUN_PART).min(window_max) } else { 0 };
         let unit = match () {

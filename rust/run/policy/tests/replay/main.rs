@@ -98,5 +98,6 @@ fn scan_with_look_ups_keeps_its_readahead() {
 
 #[test]
 fn uniform_reads() {
-    assert_stays_local("uniform", &(0..200_000).map(|step| random(step, 0) % PAGES).collect::<Vec<_>>());
+    let (faults, pages) = compare("uniform", &(0..200_000).map(|step| random(step, 0) % PAGES).collect::<Vec<_>>());
+    assert!(faults <= 1.05 && pages <= 1.25, "{faults} faults and {pages} pages for each miss");
 }
