@@ -109,7 +109,14 @@ fn describe(at: *const c_void, flag: c_int) -> Option<(libc::Dl_info, *mut c_voi
 
 /// Where the object begins that has this address; 0 if none has it.
 pub fn base_of(at: *const c_void) -> usize {
-    describe(at, RTLD_DL_LINKMAP).map_or(0, |(info, _)| info.dli_fbase as usize)
+    // `dladdr` would also search all of the object's symbols.
+    let mut base = 0;
+    for_each(|object| {
+        if object.has(at as usize) {
+            base = object.start();
+        }
+    });
+    base
 }
 
 /// The path under which the object was loaded that has this address. It must never be unloaded.
@@ -131,6 +138,18 @@ pub fn is_definition(at: *const c_void) -> bool {
 }
 
 impl Object {
+    /// Whether an address is in one of its segments.
+    pub fn has(&self, address: usize) -> bool {
+        self.permissions_at(address).is_some()
+    }
+
+    /// Its first page. That is not at `base` in an executable with fixed addresses.
+    fn start(&self) -> usize {
+        // SAFETY: the headers are mapped as long as the object.
+        let first = unsafe { &*self.headers }.iter().find(|header| header.p_type == libc::PT_LOAD);
+        self.base.wrapping_add(first.map_or(0, |header| header.p_vaddr as usize)) & !(kernel_page_bytes() - 1)
+    }
+
     /// The slots of its global offset table.
     pub fn imports(&self) -> impl Iterator<Item = Import<'_>> {
         let (names, symbols) = (self.value(DT_STRTAB), self.value(DT_SYMTAB));

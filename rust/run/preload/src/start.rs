@@ -29,7 +29,7 @@ pub extern "C" fn once() {
         // This needs the loader's lock too, which another thread may hold by the time of the first allocation.
         other_allocator::next();
         variables::hide();
-        start();
+        threads::without_signals(start);
     }
 }
 

@@ -100,7 +100,7 @@ pub fn redirect_libraries() {
     let mut loaded = Vec::new();
     loaded_objects::for_each(|object| loaded.push(object.base));
     // This waits for a `dlopen` in progress, so the listed libraries are completely relocated afterwards.
-    loaded_objects::base_of(redirect as *const c_void);
+    loaded_objects::handle_of(redirect as *const c_void);
     let sum = loaded.iter().fold(loaded.len(), |sum, base| sum.wrapping_add(*base));
     exclusively(|| {
         if REDIRECTED.load(Ordering::Relaxed) != sum {

@@ -69,7 +69,7 @@ impl Heap {
     /// Calls `body` with its allocator. Only its own side may.
     fn with<T>(&self, body: impl FnOnce(&mut Dlmalloc<Space>) -> T) -> T {
         // A garbage collector may suspend this thread with a signal, and then call `mmap`, which allocates.
-        let _signals = (!threads::is_own() && !Barrier::is_held()).then(threads::BlockedSignals::new);
+        let _signals = (!threads::is_without_signals() && !Barrier::is_held()).then(threads::BlockedSignals::new);
         self.allocator.with(|allocator| {
             if !self.returned.load(Ordering::Relaxed).is_null() {
                 let mut at = self.returned.swap(null_mut(), Ordering::Acquire);

@@ -31,6 +31,7 @@ enum Role {
 
 thread_local! {
     static ROLE: Cell<Role> = const { Cell::new(Role::Program) };
+    static IS_WITHOUT_SIGNALS: Cell<bool> = const { Cell::new(false) };
 }
 
 unsafe extern "C" {
@@ -163,6 +164,20 @@ impl Drop for BlockedSignals {
     fn drop(&mut self) {
         change_mask(libc::SIG_SETMASK, self.0);
     }
+}
+
+/// Calls `body` with [`BlockedSignals`], so that each of its allocations need not block them.
+pub fn without_signals<T>(body: impl FnOnce() -> T) -> T {
+    let _signals = BlockedSignals::new();
+    let before = IS_WITHOUT_SIGNALS.replace(true);
+    let result = body();
+    IS_WITHOUT_SIGNALS.set(before);
+    result
+}
+
+/// Whether this thread is known to block signals.
+pub fn is_without_signals() -> bool {
+    is_own() || IS_WITHOUT_SIGNALS.get()
 }
 
 fn change_mask(how: c_int, mask: u64) -> u64 {
