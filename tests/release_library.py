@@ -18,6 +18,8 @@ from weft.dataplane import report_machine
 _ROOT = Path(__file__).parents[1]
 _TESTS = (
     "test_gate.py::test_cases_give_their_native_output[on-]",
+    "test_gate.py::test_cases_give_their_native_output_before_paging_starts",
+    "test_gate.py::test_paging_starts_inside_every_kind_of_call[1]",
     "test_gate.py::test_calls_race_with_ordinary_eviction",
     "test_preload.py::test_program_finds_its_content_again[fork]",
     "test_preload.py::test_program_finds_its_content_again[run_others]",

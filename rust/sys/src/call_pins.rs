@@ -7,7 +7,7 @@
 //! Nothing here allocates or takes a lock, because callers run in a signal handler.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::{Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
@@ -70,16 +70,27 @@ impl CallPins {
 
     /// Pins a range until [`release`](Self::release). Returns the part in which pages may be missing, which the caller must touch.
     pub fn pin(&self, range: Range<u64>) -> Range<u64> {
+        self.publish(&range);
+        await_evictors(range)
+    }
+
+    /// As [`pin`](Self::pin), for a caller that can neither wait nor touch. Returns whether it need not, because [`watch`] is
+    /// yet to be called.
+    pub fn pin_before_paging(&self, range: Range<u64>) -> bool {
+        self.publish(&range);
+        !is_watching()
+    }
+
+    fn publish(&self, range: &Range<u64>) {
         let count = self.count.load(Relaxed);
         let is_near = |last: &Range<u64>| range.start <= last.end.next_multiple_of(PAGE) && last.start <= range.end;
         match self.ranges[..count].last().filter(|last| count == RANGES_MAX || is_near(&last.get())) {
             Some(last) => last.set(&(last.get().start.min(range.start)..last.get().end.max(range.end))),
             None => {
-                self.ranges[count].set(&range);
+                self.ranges[count].set(range);
                 self.count.store(count + 1, SeqCst);
             }
         }
-        await_evictors(range)
     }
 
     /// As [`pin`](Self::pin), until the next call with the same `index`, which is 0 or 1.
@@ -90,7 +101,7 @@ impl CallPins {
 
     /// Releases the pins of a call.
     pub fn release(&self) {
-        self.count.store(0, SeqCst);
+        self.count.store(0, Release);
     }
 
     /// Releases the lasting pins too.

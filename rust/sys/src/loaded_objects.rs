@@ -64,6 +64,8 @@ pub struct Import<'a> {
     pub is_defined: bool,
     /// Whether the symbol is a function.
     pub is_function: bool,
+    /// Whether the slot is only called through, and never gives the function's address.
+    pub is_call: bool,
 }
 
 /// Calls `visit` with each loaded object.
@@ -173,6 +175,7 @@ impl Object {
                 slot: (self.base + entry.r_offset as usize) as *mut usize,
                 is_defined: symbol.st_shndx != 0,
                 is_function: symbol.st_info & 0xf == STT_FUNC,
+                is_call: entry.r_info & 0xffff_ffff == KINDS[1],
             }
         })
     }

@@ -2,8 +2,12 @@
 
 import errno
 import os
+import re
+import shutil
 import subprocess
 import sys
+from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -67,6 +71,30 @@ def test_cases_give_their_native_output(pool, program, mode, hidden):
     native = natively("sh", "-c", EACH, program, *names)
     assert native.count("status 0") == len(names) > 20
     assert output_of(pool, "sh", "-c", EACH, program, *names, mode=mode, hidden=hidden) == native
+
+
+@pytest.mark.timeout(600)
+def test_cases_give_their_native_output_before_paging_starts(pool, program):
+    names = [name for name in natively(program) if not name.startswith("reported_")]
+    command = ["env", "JOB_FITS=1", "sh", "-c", EACH, program, *names]
+    assert output_of(pool, *command, local="2GiB") == natively(*command)
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 9))])
+def test_paging_starts_inside_every_kind_of_call(pool, tmp_path, seed):
+    program = str(tmp_path / "starts")
+    subprocess.run(["cc", "-O1", "-pthread", PROGRAMS / "paging_starts.c", "-o", program], check=True)
+    assert output_of(pool, "timeout", "-s", "KILL", "60", program, str(seed), local="128MiB") == ["ok"]
+
+
+@pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace")
+def test_calls_on_files_do_not_trap_before_paging_starts(pool, program, tmp_path):
+    if "fsgsbase" not in Path("/proc/cpuinfo").read_text():
+        pytest.skip("direct calls need the FSGSBASE instructions")
+    trace = ["strace", "-o", str(tmp_path / "trace"), "-e", "trace=none", "-e", "signal=SIGSYS"]
+    output_of(pool, "env", "JOB_FITS=1", *trace, program, "common_calls_on_files", local="2GiB")
+    traps = Counter(re.findall(r"si_syscall=__NR_(\w+)", (tmp_path / "trace").read_text()))
+    assert [call for call, count in traps.items() if count >= 100] == ["getppid"]
 
 
 def test_calls_race_with_ordinary_eviction(pool, program):

@@ -5,12 +5,16 @@ use std::cell::Cell;
 use std::ffi::c_long;
 use std::mem::offset_of;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use weft_sys::call_pins::CallPins;
 
+use crate::frame::Call;
+
 /// The length of the `syscall` instruction.
 pub const SYSCALL_BYTES: u64 = 2;
+/// The result of a direct call that was not made. The kernel keeps this error, `ERESTARTSYS`, to itself.
+pub const REVOKED: i64 = -512;
 
 /// What the stub needs of a thread. The GS register points to it, because `vfork` and `clone` children share thread-local data.
 #[repr(C)]
@@ -50,6 +54,19 @@ global_asm!(
     "label weft_gate_restorer",
     "    mov eax, {sigreturn}",
     "    syscall",
+    // fn(first, second, third, fourth, number, is_valid: &bool) -> i64. The program's handlers can unwind from here.
+    "label weft_gate_direct",
+    "    .cfi_startproc",
+    "    mov r10, rcx",
+    "    xor ecx, ecx",
+    "    mov rax, {revoked}",
+    "    cmp byte ptr [r9], 0",
+    "    je weft_gate_direct_end",
+    "    mov rax, r8",
+    "    syscall",
+    "label weft_gate_direct_end",
+    "    ret",
+    "    .cfi_endproc",
     // fn(call: &[u64; 7], frame, body) -> i64. A child gets a stack of the program, which it must not use yet. It continues on this
     // one if `body` is 0. Otherwise it enters `body` like a signal handler whose frame is `frame`.
     "label weft_gate_call",
@@ -94,6 +111,7 @@ global_asm!(
     "label weft_gate_failed",
     "    xor eax, eax",
     "    ret",
+    revoked = const REVOKED,
     efault = const libc::EFAULT,
     sigreturn = const libc::SYS_rt_sigreturn,
     pins = const offset_of!(StubState, pins),
@@ -106,6 +124,7 @@ unsafe extern "C" {
     fn weft_gate_stub();
     fn weft_gate_stub_end();
     fn weft_gate_restorer();
+    fn weft_gate_direct_end();
     fn weft_gate_call(call: &[u64; 7], frame: u64, body: u64) -> i64;
     fn weft_gate_result();
     /// Copies bytes. Returns `false` after a fault.
@@ -115,6 +134,11 @@ unsafe extern "C" {
     fn weft_gate_failed();
 }
 
+unsafe extern "C-unwind" {
+    fn weft_gate_direct(first: u64, second: u64, third: u64, fourth: u64, number: c_long, is_valid: &AtomicBool)
+    -> i64;
+}
+
 fn address(label: unsafe extern "C" fn()) -> u64 {
     label as usize as u64
 }
@@ -122,6 +146,11 @@ fn address(label: unsafe extern "C" fn()) -> u64 {
 /// The stub, which begins with its `syscall` instruction.
 pub fn stub() -> Range<u64> {
     address(weft_gate_stub)..address(weft_gate_stub_end)
+}
+
+/// The instructions of [`call_if`] from before its check to its `syscall`. A `ret` follows them.
+pub fn direct_entry() -> Range<u64> {
+    weft_gate_direct as *const () as u64..address(weft_gate_direct_end)
 }
 
 /// The instruction with which the stub passes a result to the handler.
@@ -155,6 +184,27 @@ pub unsafe fn system_call<const COUNT: usize>(number: c_long, arguments: [u64; C
     call[1..=COUNT].copy_from_slice(&arguments);
     // SAFETY: the caller's promise.
     unsafe { weft_gate_call(&call, 0, 0) }
+}
+
+/// Makes a call with up to four arguments if a flag is set, and otherwise returns [`REVOKED`].
+///
+/// # Safety
+/// As for that call.
+pub unsafe fn call_if(is_valid: &AtomicBool, call: &Call) -> i64 {
+    let [first, second, third, fourth, ..] = call.arguments;
+    // SAFETY: the caller's promise.
+    unsafe { weft_gate_direct(first, second, third, fourth, call.number, is_valid) }
+}
+
+/// The base of the GS register, without a system call.
+///
+/// # Safety
+/// The kernel has enabled the instruction.
+pub unsafe fn read_gs_base() -> u64 {
+    let base;
+    // SAFETY: the caller's promise.
+    unsafe { asm!("rdgsbase {}", out(reg) base, options(nostack, nomem, preserves_flags)) };
+    base
 }
 
 /// Makes a call whose child shares the address space. The child runs `body`, and then returns from the signal frame at `frame`.

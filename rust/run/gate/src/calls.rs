@@ -1,7 +1,6 @@
 //! The course of a system call: pin its memory, send the thread to the stub, and finish where the stub cannot.
 
 use std::ffi::c_int;
-use std::sync::atomic::Ordering;
 
 use libc::{REG_RAX, REG_RCX, REG_RIP};
 use weft_sys::call_pins;
@@ -9,6 +8,7 @@ use weft_sys::call_pins;
 use crate::assembly::{self, SYSCALL_BYTES, system_call};
 use crate::buffers::Walk;
 use crate::delivery::Visit;
+use crate::direct;
 use crate::files::{self, Kind};
 use crate::frame::Call;
 use crate::hooks::{self, Unknown};
@@ -39,11 +39,8 @@ impl Visit<'_> {
         let (thread, call) = (self.thread, self.frame.context.call());
         thread.call.set(call);
         thread.stub.return_to.set(self.frame.context.get(REG_RIP));
-        thread.stub.pins.release();
-        thread.has_own_mask.set(false);
-        thread.own_mask.store(0, Ordering::Relaxed);
-        thread.awaits_sigsys.set(false);
-        thread.progress.take();
+        thread.forget_call();
+        direct::note_call(&call);
         let Some(perform) = self.in_handler(&call) else {
             thread.opens_in.set(sharing::note_call(&call));
             match splitting::begin(thread, &self.memory) {

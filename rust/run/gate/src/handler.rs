@@ -10,6 +10,7 @@ use libc::{REG_RCX, REG_RIP, REG_RSP, SIG_SETMASK, SIGSYS};
 use crate::actions::{self, HANDLER};
 use crate::assembly::{self, SYSCALL_BYTES, system_call};
 use crate::delivery::{self, Visit};
+use crate::direct;
 use crate::frame::{Context, Frame, Stack, change_mask};
 use crate::hooks::{self, HOOKS, Hooks};
 use crate::interruption;
@@ -47,6 +48,7 @@ pub fn arm(hooks: Hooks) -> io::Result<()> {
         return Err(io::Error::from_raw_os_error(-error as c_int));
     }
     thread.actions().adopt();
+    direct::allow();
     thread.set_dispatched(true);
     change_mask(SIG_SETMASK, thread.set_mask(mask));
     Ok(())

@@ -43,6 +43,9 @@ impl Visit<'_> {
         let mut arrived = forwarding::route(thread, info).filter(|info| !is_tick(thread, info));
         let mut mask = thread.shown_mask(self.frame.context.mask);
         let is_in_call = stub.contains(&at) || (trap..=trap + SYSCALL_BYTES).contains(&at);
+        if !is_in_call {
+            self.revoke();
+        }
         let (result, is_holding) = (self.frame.context.get(REG_RAX) as i64, thread.held.get().info.signal != 0);
         let is_interrupted = is_in_call && at != stub.start && result == INTERRUPTED;
         if is_interrupted && thread.has_own_mask.get() {

@@ -9,10 +9,12 @@
 //!  any other signal ──────┴──► interruption ──► delivery ──► the program's handler
 //! ```
 //!
-//! The program's code never runs inside the gate, and never sees it in a signal context. Decision 31 has the safety argument.
+//! Until paging starts, `direct` makes the commonest calls without a trap.
+//!
+//! The program's code never runs inside the handler or the stub, and never sees them in a signal context. Decision 31 has the safety argument.
 //! To support another system call, add a line to `table.rs`, and a case to `tests/process/gate_buffers`.
 //!
-//! Everything here runs in a signal handler, on a stack of the gate: it must not allocate, or use thread-local data.
+//! Everything here can run in a signal handler, on a stack of the gate: it must not allocate, or use thread-local data.
 
 #![cfg(target_arch = "x86_64")]
 
@@ -23,6 +25,7 @@ mod calls;
 mod clone;
 mod commands;
 mod delivery;
+mod direct;
 mod files;
 mod forwarding;
 mod frame;
@@ -38,5 +41,6 @@ mod table;
 mod thread;
 mod ticks;
 
+pub use direct::call_directly;
 pub use handler::{arm, bypass, leave};
 pub use hooks::{Hooks, Unknown};

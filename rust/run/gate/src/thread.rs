@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 use std::ffi::c_int;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use weft_sys::call_pins;
 use weft_sys::memory::PAGE_BYTES;
@@ -48,6 +48,8 @@ pub struct Thread {
     actions: Cell<*const Actions>,
     /// Whether a signal has arrived since the handler began.
     pub has_postponed: Cell<bool>,
+    /// Whether it prepares or makes a [direct](crate::direct) call that no signal has revoked.
+    pub is_direct: AtomicBool,
     /// The call in progress, as the program has made it.
     pub call: Cell<Call>,
     /// How far it is, if it is split.
@@ -201,6 +203,15 @@ impl Thread {
     /// What was last [set](Self::set_dispatched).
     pub fn is_dispatched(&self) -> bool {
         self.selector.get() == SELECTOR_BLOCKS
+    }
+
+    /// Drops what the previous call has left.
+    pub fn forget_call(&self) {
+        self.stub.pins.release();
+        self.has_own_mask.set(false);
+        self.own_mask.store(0, Ordering::Relaxed);
+        self.awaits_sigsys.set(false);
+        self.progress.take();
     }
 
     /// No thread uses the record any more.

@@ -43,6 +43,8 @@ pub fn begin() {
     if !is_wanted() {
         return;
     }
+    #[cfg(target_arch = "x86_64")]
+    threads::as_ours(crate::interpose::file_calls::look_up);
     let own = loaded_objects::base_of(begin as *const _);
     let starts_threads = |name: &CStr| THREAD_STARTERS.iter().any(|each| name.to_bytes().starts_with(each));
     let mut is_needed = false;
@@ -84,6 +86,10 @@ fn arm_only_thread() -> Result<(), String> {
     }
     if IoRings::open().are_in_use() {
         return Err("it uses io_uring, whose buffers cannot be pinned".to_owned());
+    }
+    #[cfg(target_arch = "x86_64")]
+    if !crate::exec::filters::are_likely() {
+        crate::interpose::file_calls::redirect();
     }
     #[cfg(target_arch = "x86_64")]
     weft_gate::arm(weft_gate::Hooks {

@@ -34,7 +34,7 @@ uint64_t digest(const void *bytes, size_t len);
 long outcome(long result);
 /* Paged memory that is not resident under `weft run`. */
 void *evicted(size_t len);
-/* Touches the ballast until some memory is evicted; natively it returns at once. */
+/* Touches the ballast until some memory is evicted; natively, or with JOB_FITS set, it returns at once. */
 void evict(void *at, size_t len);
 void handle(int signal, void (*handler)(int, siginfo_t *, void *), int flags);
 /* SIGALRM after so many microseconds, and then at an interval. */

@@ -20,7 +20,7 @@ static int is_resident(void *at, size_t len) {
 }
 
 void evict(void *at, size_t len) {
-    for (int round = 0; getenv("WEFT_RUN") && is_resident(at, len); round++) {
+    for (int round = 0; getenv("WEFT_RUN") && !getenv("JOB_FITS") && is_resident(at, len); round++) {
         CHECK(round < 1000);
         for (size_t page = 0; page < BALLAST; page += PAGE) (void)((volatile char *)ballast)[page];
         /* A repeated scan can evict only its own pages. Scattered reads evict the oldest. */

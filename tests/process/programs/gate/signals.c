@@ -63,7 +63,7 @@ CASE(interrupted_and_restarted_calls) {
 
 static void *interrupt_fetch(void *buffer) {
     for (unsigned char is_resident = 0; !(is_resident & 1);) mincore(buffer, PAGE, &is_resident);
-    if (!getenv("WEFT_RUN")) await_call(&main_id, SYS_sendmmsg);
+    if (!getenv("WEFT_RUN") || getenv("JOB_FITS")) await_call(&main_id, SYS_sendmmsg);
     kill(getpid(), SIGUSR1);
     return 0;
 }

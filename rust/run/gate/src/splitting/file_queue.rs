@@ -67,9 +67,7 @@ impl Access {
 /// Waits for a call's turn, which lasts until the call [ends](crate::assembly::StubState::end_call). Like the kernel's wait for the
 /// lock of an inode, it ends when the earlier calls do.
 pub fn enter(thread: &Thread, access: Access) {
-    thread.file_ticket.store(0, Relaxed);
-    thread.stub.file_access.store(access.0, SeqCst);
-    if SPLIT_CALLS.load(SeqCst) == 0 {
+    if try_enter(thread, access) {
         return;
     }
     let ticket = NEXT_TICKET.fetch_add(1, SeqCst);
@@ -82,6 +80,13 @@ pub fn enter(thread: &Thread, access: Access) {
             unsafe { system_call(libc::SYS_nanosleep, [[0, PAUSE_NS].as_ptr() as u64]) };
         }
     }
+}
+
+/// Publishes an access. Returns whether it has its turn, because no call is being split.
+pub fn try_enter(thread: &Thread, access: Access) -> bool {
+    thread.file_ticket.store(0, Relaxed);
+    thread.stub.file_access.store(access.0, SeqCst);
+    SPLIT_CALLS.load(SeqCst) == 0
 }
 
 /// Makes other calls draw tickets, until it is dropped.

@@ -46,16 +46,17 @@ pub fn resume(thread: &Thread, memory: &ProgramMemory) -> Progress {
     transfer.and_then(|transfer| streams::plan(&transfer, file, total, share_bytes(), memory)).unwrap_or_default()
 }
 
+/// Whether a transfer of `total` bytes is made whole on any kind of file.
+pub fn is_small(transfer: &Transfer, total: u64) -> bool {
+    total <= PIECE_BYTES && (!transfer.reads || total <= WAITING_BYTES_MAX || total <= share_bytes())
+}
+
 /// Begins the thread's call.
 pub fn begin(thread: &Thread, memory: &ProgramMemory) -> Course {
     let Some(transfer) = Transfer::of(&thread.call.get(), memory) else { return Course::Whole };
-    let whole_bytes = if transfer.reads { WAITING_BYTES_MAX } else { PIECE_BYTES };
-    let Some(total) = transfer.paged_bytes(memory).filter(|total| *total > whole_bytes) else { return Course::Whole };
+    let Some(total) = transfer.paged_bytes(memory).filter(|it| !is_small(&transfer, *it)) else { return Course::Whole };
     let share = share_bytes();
     let fits = total <= share;
-    if total <= PIECE_BYTES && fits {
-        return Course::Whole;
-    }
     let file = files::describe(transfer.file);
     if total <= PIECE_BYTES && !matches!(file.kind, Kind::Pipe | Kind::Socket) {
         return Course::Whole;

@@ -4,7 +4,7 @@
 
 mod calls;
 pub mod environment;
-mod filters;
+pub mod filters;
 mod scratch;
 mod shell;
 mod target;

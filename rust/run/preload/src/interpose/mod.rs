@@ -3,6 +3,8 @@
 pub mod allocation_calls;
 mod altered_blocks;
 pub mod deep_binding;
+#[cfg(target_arch = "x86_64")]
+pub mod file_calls;
 pub mod library_search;
 pub mod locale_calls;
 pub mod mapping_calls;

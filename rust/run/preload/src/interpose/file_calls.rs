@@ -1,0 +1,108 @@
+//! Has the program make its commonest calls on files [directly](weft_gate::call_directly), in a process that enters the gate.
+//!
+//! These functions are not exported. They replace the C library's in the slots through which the loaded objects call those, and
+//! only where nothing else wraps them. So their addresses stay the same, and a process outside the gate pays nothing.
+
+use std::ffi::{CStr, c_int, c_long, c_void};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use libc::{SYS_close, SYS_fstat, SYS_lseek, SYS_newfstatat, SYS_openat, SYS_read, SYS_write};
+use weft_sys::loaded_objects::{self, base_of};
+
+use crate::{next_function, set_errno};
+
+const HERE: u64 = libc::AT_FDCWD as u64;
+const NO_FOLLOW: u64 = libc::AT_SYMLINK_NOFOLLOW as u64;
+/// The kernel's `struct termios` is smaller.
+const TERMINAL_WORDS: usize = 8;
+
+/// Each function takes at most four integers or pointers, and returns one. Cancellation unwinds it.
+type Function = unsafe extern "C-unwind" fn(u64, u64, u64, u64) -> i64;
+
+struct Replacement {
+    /// The C library has one function under all of these.
+    names: &'static [&'static CStr],
+    ours: Function,
+    /// The address of that function; 0 if it is not to be replaced.
+    theirs: &'static AtomicUsize,
+}
+
+macro_rules! replacements {
+    ($($($name:literal)|+, $arguments:pat => $direct:expr;)*) => {
+        static ALL: &[Replacement] = &[$({
+            static THEIRS: AtomicUsize = AtomicUsize::new(0);
+            unsafe extern "C-unwind" fn ours(first: u64, second: u64, third: u64, fourth: u64) -> i64 {
+                let $arguments = [first, second, third, fourth];
+                // SAFETY: the caller's promise. No slot has this function before the other one is known.
+                unsafe {
+                    let theirs = std::mem::transmute::<usize, Function>(THEIRS.load(Ordering::Relaxed));
+                    if let Some(result) = $direct { result } else { theirs(first, second, third, fourth) }
+                }
+            }
+            Replacement { names: &[$($name),+], ours, theirs: &THEIRS }
+        }),*];
+    };
+}
+
+replacements! {
+    c"read", all => call(SYS_read, all);
+    c"write", all => call(SYS_write, all);
+    c"open" | c"open64", [path, flags, mode, _] => call(SYS_openat, [HERE, path, flags, mode]);
+    c"openat" | c"openat64", all => call(SYS_openat, all);
+    c"close", all => call(SYS_close, all);
+    c"lseek" | c"lseek64", all => call(SYS_lseek, all);
+    c"fstat" | c"fstat64", all => call(SYS_fstat, all);
+    c"stat" | c"stat64", [path, status, ..] => call(SYS_newfstatat, [HERE, path, status, 0]);
+    c"lstat" | c"lstat64", [path, status, ..] => call(SYS_newfstatat, [HERE, path, status, NO_FOLLOW]);
+    c"fstatat" | c"fstatat64", all => call(SYS_newfstatat, all);
+    c"isatty", [file, ..] => is_terminal(file);
+}
+
+/// Makes a direct call if it can, and reports an error as the C library does.
+unsafe fn call(number: c_long, arguments: [u64; 4]) -> Option<i64> {
+    // SAFETY: the caller's promise.
+    let result = unsafe { weft_gate::call_directly(number, arguments) }?;
+    if (-4095..0).contains(&result) {
+        set_errno(-result as c_int);
+        return Some(-1);
+    }
+    Some(result)
+}
+
+unsafe fn is_terminal(file: u64) -> Option<i64> {
+    let mut settings = [0_u64; TERMINAL_WORDS];
+    // SAFETY: the settings have room for the answer.
+    let result = unsafe { call(libc::SYS_ioctl, [file, libc::TCGETS, settings.as_mut_ptr() as u64, 0]) }?;
+    Some((result == 0).into())
+}
+
+/// Finds the functions that nothing wraps. Called before the program's own code, because `dlsym` is not safe later.
+pub fn look_up() {
+    let c_library = base_of(next_function(c"gnu_get_libc_version"));
+    for Replacement { names, theirs, .. } in ALL {
+        // SAFETY: the names end with a zero.
+        let mut found = names.iter().map(|name| unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) });
+        let first = found.next().filter(|first| found.all(|other| other == *first) && base_of(*first) == c_library);
+        theirs.store(first.map_or(0, |first| first as usize), Ordering::Relaxed);
+    }
+    // SAFETY: this has no conditions. Before glibc 2.33, some are missing, and the program must not find that error.
+    unsafe { libc::dlerror() };
+}
+
+/// Replaces them, while the process has one thread and has loaded no library that could bind to other definitions.
+pub fn redirect() {
+    let own = base_of(redirect as *const c_void);
+    loaded_objects::for_each(|object| {
+        for import in object.imports().filter(|import| object.base != own && import.is_call && !import.is_defined) {
+            let Some(found) = ALL.iter().find(|it| it.names.contains(&import.name)) else { continue };
+            // SAFETY: the slot is the object's, and gets a function that does the same.
+            unsafe {
+                let (bound, theirs) = (import.slot.read(), found.theirs.load(Ordering::Relaxed));
+                // Until its first use, a lazy slot points into its own object.
+                if theirs != 0 && (bound == theirs || object.has(bound)) {
+                    object.write(import.slot, found.ours as usize);
+                }
+            }
+        }
+    });
+}
