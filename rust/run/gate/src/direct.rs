@@ -40,10 +40,11 @@ pub fn allow() {
     IS_ALLOWED.store(unsafe { libc::getauxval(libc::AT_HWCAP2) } & HWCAP2_FSGSBASE != 0, Relaxed);
 }
 
-/// Called before each trapped call. A seccomp filter may allow only the system calls that the C library would have chosen.
+/// Called before each trapped call. A seccomp filter may allow only the system calls that the C library would have chosen,
+/// and a traced thread leaves the gate, after which it may set the GS register.
 pub fn note_call(call: &Call) {
     let is_filter = call.number == libc::SYS_prctl && call.arguments[0] as c_int == libc::PR_SET_SECCOMP;
-    if is_filter || call.number == libc::SYS_seccomp {
+    if is_filter || matches!(call.number, libc::SYS_seccomp | libc::SYS_ptrace) {
         IS_ALLOWED.store(false, SeqCst);
     }
 }
