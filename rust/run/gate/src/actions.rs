@@ -1,7 +1,7 @@
 //! The program's signal actions. The kernel has the gate's handler in place of each of the program's.
 
 use std::ffi::c_int;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use libc::{SA_NOCLDSTOP, SA_NOCLDWAIT, SA_ONSTACK, SA_RESETHAND, SA_RESTART, SA_SIGINFO, SIGBUS, SIGSEGV, SIGSYS};
 
@@ -26,6 +26,8 @@ const BLOCKED_IN_TRAP: u64 = u64::MAX << 31;
 
 /// The address of the gate's signal handler.
 pub static HANDLER: AtomicU64 = AtomicU64::new(0);
+/// Whether the program has ever ignored SIGSYS. Unlike the actions, it can be read outside the handler.
+pub static HAS_IGNORED_SIGSYS: AtomicBool = AtomicBool::new(false);
 /// Those of the process. A child that shares its memory but not its actions has a copy.
 pub static OF_PROCESS: Actions = Actions(Lock::new([DEFAULT; SIGNALS as usize]));
 
@@ -65,6 +67,7 @@ impl Action {
 
     /// Gives the kernel the action that stands for it.
     fn install(&self, signal: c_int) -> i64 {
+        HAS_IGNORED_SIGSYS.fetch_or(signal == SIGSYS && self.is_ignored(), Ordering::Relaxed);
         if !self.is_handler() && bit(signal) & RESERVED == 0 {
             return self.install_directly(signal);
         }

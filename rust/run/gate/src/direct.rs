@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, compiler_fence};
 use libc::{REG_RAX, REG_RCX, REG_RIP, SIGSYS};
 use weft_sys::call_pins;
 
+use crate::actions::HAS_IGNORED_SIGSYS;
 use crate::assembly::{self, REVOKED, SYSCALL_BYTES};
 use crate::buffers::Buffer;
 use crate::delivery::Visit;
@@ -82,13 +83,16 @@ pub unsafe fn call_directly(number: c_long, [first, second, third, fourth]: [u64
     (result != REVOKED).then_some(result)
 }
 
-/// Returns whether the call can be made now, and whole. It must not wait while another thread could cancel this one.
+/// Returns whether the call can be made now, and whole.
 fn take_turn(thread: &Thread, call: &Call) -> bool {
     let transfer = Transfer::of(call, &ProgramMemory::with_mask(0));
     if transfer.is_some_and(|transfer| !splitting::is_small(&transfer, call.arguments[2])) {
         return false;
     }
-    if Thread::running().nth(1).is_none() {
+    // A call that waits would miss another thread's cancellation. A SIGSYS that the program does not handle would revoke it, and
+    // the next signal could then arrive before the call is repeated.
+    let handles_sigsys = thread.shown_mask(0) == 0 && !HAS_IGNORED_SIGSYS.load(Relaxed);
+    if handles_sigsys && Thread::running().nth(1).is_none() {
         return true;
     }
     match transfer {
