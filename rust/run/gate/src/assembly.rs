@@ -9,8 +9,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use weft_sys::call_pins::CallPins;
 
-use crate::frame::Call;
-
 /// The length of the `syscall` instruction.
 pub const SYSCALL_BYTES: u64 = 2;
 /// The result of a direct call that was not made. The kernel keeps this error, `ERESTARTSYS`, to itself.
@@ -190,10 +188,9 @@ pub unsafe fn system_call<const COUNT: usize>(number: c_long, arguments: [u64; C
 ///
 /// # Safety
 /// As for that call.
-pub unsafe fn call_if(is_valid: &AtomicBool, call: &Call) -> i64 {
-    let [first, second, third, fourth, ..] = call.arguments;
+pub unsafe fn call_if(is_valid: &AtomicBool, number: c_long, [first, second, third, fourth]: [u64; 4]) -> i64 {
     // SAFETY: the caller's promise.
-    unsafe { weft_gate_direct(first, second, third, fourth, call.number, is_valid) }
+    unsafe { weft_gate_direct(first, second, third, fourth, number, is_valid) }
 }
 
 /// The base of the GS register, without a system call.

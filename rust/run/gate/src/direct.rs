@@ -55,7 +55,7 @@ pub fn note_call(call: &Call) {
 ///
 /// # Safety
 /// As for that call, which is one of those four, `lseek`, `fstat`, `newfstatat`, or `ioctl` with `TCGETS`.
-pub unsafe fn call_directly(number: c_long, [first, second, third, fourth]: [u64; 4]) -> Option<i64> {
+pub unsafe fn call_directly(number: c_long, arguments @ [first, second, third, fourth]: [u64; 4]) -> Option<i64> {
     if !IS_ALLOWED.load(Relaxed) || call_pins::is_watching() {
         return None;
     }
@@ -76,7 +76,7 @@ pub unsafe fn call_directly(number: c_long, [first, second, third, fourth]: [u64
     let opens_in = sharing::note_call(&call);
     let is_ready = take_turn(thread, &call) && pin(thread, &call);
     // SAFETY: the caller's promise.
-    let result = if is_ready { unsafe { assembly::call_if(&thread.is_direct, &call) } } else { REVOKED };
+    let result = if is_ready { unsafe { assembly::call_if(&thread.is_direct, number, arguments) } } else { REVOKED };
     thread.is_direct.store(false, Relaxed);
     thread.stub.end_call();
     sharing::note_opened(result, opens_in);
