@@ -18,7 +18,6 @@
 mod address_space;
 mod budget;
 mod history;
-mod hot_set;
 mod job;
 mod pages;
 mod readahead;

@@ -9,11 +9,10 @@ use weft_paging::page_bits::bits_between;
 use weft_paging::residency::BLOCK_PAGES;
 
 use crate::address_space::{AddressSpace, Block};
-use crate::hot_set::{Moment, Returns};
 use crate::pages::Pages;
 
 /// 64 KiB take about twice as long to fetch as one page.
-pub(crate) const CLUSTER_PAGES: u64 = 16;
+const CLUSTER_PAGES: u64 = 16;
 /// With this many resident pages in a cluster or a block, the rest of it is brought in.
 const CLUSTER_HITS: u64 = 1;
 const BLOCK_HITS: u64 = 32;
@@ -65,8 +64,8 @@ impl Plan {
 }
 
 impl AddressSpace {
-    /// Called before pages become resident, with the job's count of evicted pages and its limit. Returns the block's new record.
-    pub(crate) fn note_arrival(&mut self, pages: Pages, evictions: u64, limit: u64) -> Returns {
+    /// Called before pages become resident, with the job's count of evicted pages and its limit.
+    pub(crate) fn note_arrival(&mut self, pages: Pages, evictions: u64, limit: u64) {
         let mut history = std::mem::take(&mut self.history);
         let block = self.block(pages.block);
         if block.resident == 0 || block.evicted_at.is_some() {
@@ -87,9 +86,7 @@ impl AddressSpace {
         if block.resident == 0 && pages.count() == 1 {
             locality.watch(pages.block, history.time);
         }
-        let returns = history.hot_set.note_arrival(pages, block, Moment { arrivals: history.time, evictions, limit });
         self.history = history;
-        returns
     }
 
     /// Whether its working set does not fit, and readahead has not helped for a while.
@@ -134,13 +131,7 @@ impl AddressSpace {
         let [below, above] = [false, true].map(|upwards| self.run_beside(page, upwards, RUN_PART * window_max, is_end));
         let resident = Pages::one(page).with(self.block(Pages::one(page).block).resident);
         let (run, percent) = (below.max(above), locality.percent(resident.block));
-        let behind = Pages::one(if below > above { page - 1 } else { page + 1 });
-        let continues = run >= RUN_PAGES_MIN && self.block(behind.block).returns.latest & behind.bits != 0;
-        let (hot_set, is_long) = (&self.history.hot_set, run >= THRASHING_RUN_PAGES);
-        if !(is_new || is_long || continues) && hot_set.withholds(Pages::one(page), self.block(resident.block)) {
-            return aligned(1);
-        }
-        let is_trusted = is_new || is_long || hot_set.is_severe() || !self.is_refaulting();
+        let is_trusted = is_new || !self.is_refaulting() || run >= THRASHING_RUN_PAGES;
         let is_scan = is_trusted && run >= RUN_PAGES_MIN && below.min(above) < RUN_PAGES_MIN;
         let len = if is_scan { (run / RUN_PART).min(window_max) } else { 0 };
         let unit = match () {

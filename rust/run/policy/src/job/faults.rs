@@ -63,10 +63,10 @@ impl Job {
     /// Records that pages were installed. If it `keeps_slots`, their next eviction needs no write unless they change.
     pub fn installed(&mut self, id: SpaceId, pages: Pages, keeps_slots: bool) {
         let (evictions, limit) = (self.evictions, self.budget.limit);
-        let returns = self.space_mut(id).note_arrival(pages, evictions, limit);
+        self.space_mut(id).note_arrival(pages, evictions, limit);
         self.adopt(id, pages, 0);
         self.update(id, pages.block, |block, slots| {
-            (block.evicted_at, block.returns) = (None, returns);
+            block.evicted_at = None;
             block.clear_slots(pages.and(if keeps_slots { 0 } else { u64::MAX }), slots);
         });
     }

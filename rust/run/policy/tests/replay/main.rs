@@ -1,4 +1,4 @@
-//! Hot sets stay local: the policy's faults and fetched pages, against the misses of an exact LRU of the same size.
+//! The policy's faults and fetched pages, against the misses of an exact LRU of the same size.
 
 mod replay;
 
@@ -17,9 +17,9 @@ fn random(step: u64, sequence: u64) -> u64 {
     (mixed ^ mixed >> 31).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 16
 }
 
-/// One read in 200 goes anywhere, and the others to `hot(number, step)`, for a random number below `HOT`.
-fn with_hot_set(hot: impl Fn(u64, u64) -> u64) -> Vec<u64> {
-    let page = |step| if step % 200 == 0 { random(step, 1) % PAGES } else { hot(random(step, 0) % HOT, step) };
+/// One read in 200 goes anywhere, and the others to `hot(number)`, for a random number below `HOT`.
+fn with_hot_set(hot: impl Fn(u64) -> u64) -> Vec<u64> {
+    let page = |step| if step % 200 == 0 { random(step, 1) % PAGES } else { hot(random(step, 0) % HOT) };
     (0..12_000_000).map(page).collect()
 }
 
@@ -57,30 +57,8 @@ fn assert_stays_local(name: &str, trace: &[u64]) {
 }
 
 #[test]
-fn contiguous_hot_set() {
-    assert_stays_local("contiguous", &with_hot_set(|number, _| PAGES / 2 + number));
-}
-
-#[test]
-fn hot_set_with_a_stride() {
-    assert_stays_local("stride", &with_hot_set(|number, _| number * 4));
-}
-
-#[test]
 fn hot_pages_at_random_places() {
-    assert_stays_local("scattered", &with_hot_set(|number, _| random(number, 2) % PAGES));
-}
-
-#[test]
-fn hot_records_of_several_pages() {
-    assert_stays_local("records", &with_hot_set(|number, _| (random(number / 6, 2) + number % 6) % PAGES));
-}
-
-#[test]
-fn strided_hot_set_that_moves() {
-    let (faults, pages) =
-        compare("moving", &with_hot_set(|number, step| (step / 3_000_000 * 30_001 + number * 2) % PAGES));
-    assert!(faults <= 2.0 && pages <= 4.0, "{faults} faults and {pages} pages for each miss");
+    assert_stays_local("scattered", &with_hot_set(|number| random(number, 2) % PAGES));
 }
 
 #[test]
