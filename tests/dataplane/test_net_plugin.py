@@ -25,7 +25,7 @@ from weft.model.errors import Cancelled, ExtentLost, ReadOnly, TimedOut
 
 SECRET: Final = b"the secret of plugin tests"
 SIZE: Final = (1 << 20) + 4099
-"""Three pieces, the last of them short."""
+"""Five pieces, the last of them short."""
 OLD, NEW = (np.random.default_rng(seed).bytes(SIZE) for seed in (1, 2))
 REUSED: Final = b"\xa5" * SIZE
 OPERATIONS: Final = ("read", "write", "send")
@@ -100,7 +100,7 @@ def at_every_step(plugin: StrictPlugin, run: Callable[[int], bool]) -> None:
     gc.collect()
     descriptors = open_descriptors()
     steps = next(step for step in itertools.count() if not run(step))
-    assert steps >= 12, "three pieces take four steps each"
+    assert steps >= 12, "five pieces take four steps each"
     gc.collect()
     until(lambda: open_descriptors() <= descriptors + 1, "only the CUDA double keeps a descriptor")
     assert plugin.open_objects == 0

@@ -1,7 +1,7 @@
 //! The thread that makes an endpoint's calls to its plugin, and the handles by which other threads direct it.
 //!
 //! A plugin has no descriptor to wait on, and makes progress only while it is polled. So the thread polls while requests
-//! are pending, and blocks otherwise. No other thread waits for it without a deadline, because a call may hang.
+//! are pending, and blocks soon after. No other thread waits for it without a deadline, because a call may hang.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,11 +17,13 @@ use crate::channel::{Event, Nonce, State};
 use crate::transfer::{Direction, Memory};
 use crate::{Plugin, PluginError};
 
-/// Most channels of one endpoint. Each has two rings of 4 MiB.
+/// Most channels of one endpoint. Each has two rings of 2 MiB.
 const CHANNELS_MAX: usize = 256;
 /// How long to poll without a pause after the last progress: a piece's time on a link of 2 Gbit/s.
 const SPIN: Duration = Duration::from_millis(2);
-/// The pause between polls after that.
+/// How long to stay awake after the last request. The next often follows at once, and a wake-up takes as long as a piece.
+const LINGER: Duration = Duration::from_micros(300);
+/// The pause between polls of pending requests after [`SPIN`].
 const PAUSE: Duration = Duration::from_micros(500);
 /// How long stopping waits for the thread, so that it is not inside the plugin when the process exits.
 const STOP_MAX: Duration = Duration::from_secs(1);
@@ -126,9 +128,10 @@ impl Channels {
     fn run(mut self, commands: &Receiver<(u64, Command)>) {
         let mut moved_at = clock::now();
         loop {
-            let next = if !self.open.values().any(|entry| entry.state.is_busy()) {
+            let still_for = clock::since(moved_at);
+            let next = if still_for > LINGER && !self.open.values().any(|entry| entry.state.is_busy()) {
                 commands.recv().map_err(RecvTimeoutError::from)
-            } else if clock::since(moved_at) > SPIN {
+            } else if still_for > SPIN {
                 commands.recv_timeout(PAUSE)
             } else {
                 commands.try_recv().map_err(|_| RecvTimeoutError::Timeout)

@@ -9,8 +9,9 @@ use weft_sys::memory::{Mapping, Span};
 
 use crate::PluginError;
 
-/// Most bytes of one request, as in NCCL. Google's plugin exits beyond 2,048 fragments, so this allows for 256 bytes each.
-pub const PIECE_BYTES: usize = 512 << 10;
+/// Most bytes of one request: few enough to stay in a CPU's cache between Weft's copy and the plugin's. Google's plugin
+/// exits beyond 2,048 fragments, so this allows for 128 bytes each.
+pub const PIECE_BYTES: usize = 256 << 10;
 /// Most requests in flight on a connection: what every version of the ABI guarantees.
 pub const SLOTS: usize = 8;
 /// How many rings stay allocated after their connection was closed with pending requests.

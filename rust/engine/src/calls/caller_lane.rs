@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use weft_sys::lock::MutexExt;
-use weft_transport::{Driven, Finished, Outcome, Spin, Step, Submission, TransportError};
+use weft_transport::{Driven, Finished, Outcome, SLEEP_SLICE, Spin, Step, Submission, TransportError};
 use weft_wire::{Advert, Code, Header, Kind, Refusal};
 
 use crate::Failure;
@@ -209,13 +209,18 @@ pub fn drive(
     deadline: Instant,
 ) -> Result<(), TransportError> {
     // While bytes keep arriving there is no sleep, but a long transfer must still be interruptible.
-    let flows = driven.is_mid_transfer();
+    let (flows, is_offloaded) = (driven.is_mid_transfer(), driven.is_offloaded());
     let moved = spin.mid_transfer(flows).wait(deadline, |step| {
-        if stop.closed.load(Ordering::Relaxed) || ((flows || step != Step::Look) && stop.must_stop()) {
+        if stop.closed.load(Ordering::Relaxed) || ((flows || is_offloaded || step != Step::Look) && stop.must_stop()) {
             driven.close();
             return Err(TransportError::Closed { peer: driven.peer().name.clone() });
         }
         match step {
+            Step::Look if is_offloaded => {
+                let slice = SLEEP_SLICE.min(deadline.saturating_duration_since(clock::now()));
+                Ok(driven.advance(finished)?
+                    || clock::asleep(SLEEP_SLICE, || driven.advance_sleeping(finished, slice))?)
+            }
             Step::Look => driven.advance(finished),
             Step::Sleep(slice) => driven.advance_sleeping(finished, slice),
         }

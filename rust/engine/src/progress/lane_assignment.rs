@@ -123,7 +123,11 @@ impl Core {
                 // All connected lanes are full, or there is none: connect one at a time.
                 let dialing = state.slots[CONTROL_LANE + 1..].iter().any(|slot| matches!(slot, Slot::Dialing));
                 let idle = (CONTROL_LANE + 1..state.slots.len()).find(|slot| matches!(state.slots[*slot], Slot::Idle));
-                if let (false, Some(idle)) = (dialing, idle) {
+                let is_offloaded = state.slots.iter().any(|slot| {
+                    matches!(slot, Slot::Connected(connected)
+                        if connected.transport_number == transport_number && connected.lane.driven.is_offloaded())
+                });
+                if let (false, Some(idle)) = (dialing || is_offloaded, idle) {
                     self.dial(number, idle);
                 }
                 return;

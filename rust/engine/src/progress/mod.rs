@@ -310,7 +310,9 @@ impl Core {
             }
             let since = *waited_since.get_or_insert(now);
             // Spinning may pay only while an answer is outstanding.
-            if self.waiting_lanes().next().is_some() && now.duration_since(since) < self.spin.allowance(now) {
+            if self.waiting_lanes().any(|lane| !lane.is_offloaded())
+                && now.duration_since(since) < self.spin.allowance(now)
+            {
                 continue;
             }
             self.sleep(&mut ready, now);

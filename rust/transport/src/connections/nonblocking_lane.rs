@@ -162,6 +162,12 @@ pub trait Driven: Send {
         false
     }
 
+    /// Whether another thread is moving its payload. Spinning would take that thread's CPU, and a further lane would
+    /// only share the thread.
+    fn is_offloaded(&self) -> bool {
+        false
+    }
+
     /// Whether the peer's last bytes were processed on the CPU that this thread runs on; also `true` if that is
     /// unknown. The driver then sleeps instead of spinning.
     fn shares_cpu(&self) -> bool {

@@ -308,9 +308,12 @@ impl Driven for PluginLane {
         self.tcp.is_mid_transfer()
     }
 
+    fn is_offloaded(&self) -> bool {
+        !self.carried.is_empty()
+    }
+
     fn shares_cpu(&self) -> bool {
-        // While the plugin works, its thread needs the CPU more than a spinning caller does.
-        !self.carried.is_empty() || self.tcp.shares_cpu()
+        self.is_offloaded() || self.tcp.shares_cpu()
     }
 
     fn is_outdated(&self) -> bool {

@@ -128,6 +128,10 @@ impl SideChannel for ServedChannel {
             PluginRequest::Finish { is_write } => self.finish(direction(is_write), ticket),
         }
     }
+
+    fn is_busy(&self) -> bool {
+        self.unfinished != [0; 2] || self.progress.lock_unpoisoned().waiting.is_some()
+    }
 }
 
 /// The ranges of one transfer. The right to them is checked again for every piece.

@@ -194,6 +194,11 @@ impl Connection {
         self.outgoing.is_some() || matches!(self.phase, Phase::Land { .. } | Phase::Fill { .. } | Phase::Collect { .. })
     }
 
+    /// Whether another thread is moving its payload.
+    pub fn is_offloaded(&self) -> bool {
+        self.session.is_offloaded()
+    }
+
     /// Moves whatever can move without blocking.
     pub fn turn(&mut self, shared: &Shared) -> Turn {
         let mut moved = false;

@@ -232,6 +232,8 @@ impl EventLoop {
     }
 
     fn allowance(&mut self, now: Instant) -> Duration {
+        // The thread that moves their payload needs the CPU more.
+        self.hot.retain(|token| !self.connections.get(token).is_some_and(Connection::is_offloaded));
         let mid_transfer =
             self.hot.iter().any(|token| self.connections.get(token).is_some_and(Connection::is_mid_transfer));
         self.spin.mid_transfer(mid_transfer).allowance(now)

@@ -69,6 +69,9 @@ pub trait SideChannel: Send {
     /// # Errors
     /// The refusal to send.
     fn take(&mut self, message: &[u8], ticket: Ticket, admit: Admit<'_>) -> Result<Option<Vec<u8>>, Refusal>;
+
+    /// Whether another thread is moving payload for it.
+    fn is_busy(&self) -> bool;
 }
 
 #[derive(Default)]

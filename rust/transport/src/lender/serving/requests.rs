@@ -313,6 +313,11 @@ impl Session {
         Ok(Answer::reply(header.request, Vec::new()))
     }
 
+    /// Whether its side channel is moving payload.
+    pub fn is_offloaded(&self) -> bool {
+        self.side_channel.as_ref().is_some_and(|channel| channel.is_busy())
+    }
+
     fn pass_to_side_channel(&mut self, shared: &Shared, request: u64, message: &[u8]) -> Result<Answer, Refusal> {
         let channel = self.side_channel.take().or_else(|| shared.sink.as_ref()?.side_channel());
         let mut channel =
