@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use weft_cuda::{Gpu, GpuAllocation};
+use weft_sys::fork::Process;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 
@@ -17,7 +18,7 @@ pub const SLOTS: usize = 8;
 /// How many rings stay allocated after their connection was closed with pending requests.
 const RETIRED_MAX: usize = 16;
 
-static RETIRED: Mutex<VecDeque<Ring>> = Mutex::new(VecDeque::new());
+static RETIRED: Mutex<VecDeque<(Process, Ring)>> = Mutex::new(VecDeque::new());
 
 /// [`SLOTS`] slots of [`PIECE_BYTES`], aligned to pages.
 pub enum Ring {
@@ -59,9 +60,13 @@ impl Ring {
             let _ = mapping.span().discard();
         }
         let mut retired = RETIRED.lock_unpoisoned();
-        retired.push_back(self);
-        if retired.len() > RETIRED_MAX {
-            retired.pop_front();
+        retired.push_back((Process::this(), self));
+        if retired.len() > RETIRED_MAX
+            && let Some((process, oldest)) = retired.pop_front()
+            && !process.is_this()
+        {
+            // A forked child does not inherit a ring, and may have other memory at its addresses.
+            std::mem::forget(oldest);
         }
     }
 }

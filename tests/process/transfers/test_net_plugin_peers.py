@@ -140,7 +140,7 @@ def test_owner_is_killed_or_stopped_at_any_step(plugin: StrictPlugin, victim: Vi
             assert buffer == REUSED, "bytes arrived after the end"
             if not has_fired:
                 break
-    assert failures >= 12, "connecting and three pieces take more steps"
+    assert failures >= 12, "connecting and five pieces take more steps"
 
 
 @pytest.mark.parametrize("operation", ["read", "write"])
@@ -158,4 +158,10 @@ def test_caller_is_killed_or_stopped_at_any_step(plugin: StrictPlugin, victim: V
             assert buffer == REUSED, "bytes arrived after the end"
             if not has_fired:
                 break
-    assert step >= 12, "connecting and three pieces take more steps"
+    assert step >= 12, "connecting and five pieces take more steps"
+
+
+@pytest.mark.parametrize("plugin", ["direct"], indirect=True)
+@pytest.mark.usefixtures("plugin")
+def test_failures_keep_few_rings_and_a_forked_child_frees_none_of_its_parents() -> None:
+    subprocess.run([sys.executable, "-m", "tests.process.programs.plugin_rings"], cwd=ROOT, check=True, timeout=120)
