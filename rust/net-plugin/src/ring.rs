@@ -4,19 +4,21 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use weft_cuda::{Gpu, GpuAllocation};
+use weft_sys::fork::Process;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 
 use crate::PluginError;
 
-/// Most bytes of one request, as in NCCL. Google's plugin exits beyond 2,048 fragments, so this allows for 256 bytes each.
-pub const PIECE_BYTES: usize = 512 << 10;
+/// Most bytes of one request: few enough to stay in a CPU's cache between Weft's copy and the plugin's. Google's plugin
+/// exits beyond 2,048 fragments, so this allows for 128 bytes each.
+pub const PIECE_BYTES: usize = 256 << 10;
 /// Most requests in flight on a connection: what every version of the ABI guarantees.
 pub const SLOTS: usize = 8;
 /// How many rings stay allocated after their connection was closed with pending requests.
 const RETIRED_MAX: usize = 16;
 
-static RETIRED: Mutex<VecDeque<Ring>> = Mutex::new(VecDeque::new());
+static RETIRED: Mutex<VecDeque<(Process, Ring)>> = Mutex::new(VecDeque::new());
 
 /// [`SLOTS`] slots of [`PIECE_BYTES`], aligned to pages.
 pub enum Ring {
@@ -58,9 +60,13 @@ impl Ring {
             let _ = mapping.span().discard();
         }
         let mut retired = RETIRED.lock_unpoisoned();
-        retired.push_back(self);
-        if retired.len() > RETIRED_MAX {
-            retired.pop_front();
+        retired.push_back((Process::this(), self));
+        if retired.len() > RETIRED_MAX
+            && let Some((process, oldest)) = retired.pop_front()
+            && !process.is_this()
+        {
+            // A forked child does not inherit a ring, and may have other memory at its addresses.
+            std::mem::forget(oldest);
         }
     }
 }
