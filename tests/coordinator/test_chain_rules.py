@@ -136,11 +136,11 @@ def test_writer_cannot_rotate_members_out(chain):
         rotation = Rotation(serial=1, secret_id="aa", recipients=recipients, mac="", phase=phase)
         order = sign(RotationOrder(rotation=rotation, key=key.public.hex()), key)
         command = commands.AdvanceRotation(rotation=rotation, key=order.key, signed=as_signed(order))
-        return chain.send(0, command, secret_id="aa")[0]
+        return chain.send(0, command, secret_id="1:aa")[0]
 
     assert isinstance(advance(everyone[:3], Phase.ACCEPT), RotationRefused)
     assert advance(everyone, Phase.ACCEPT).events
     for member in (1, 2, 3):
         assert isinstance(advance(everyone, Phase.PRESENT), Unavailable)
-        chain.send(member, secret_id="aa")
+        chain.send(member, secret_id="1:aa")
     assert advance(everyone, Phase.PRESENT).events
