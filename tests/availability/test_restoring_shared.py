@@ -71,7 +71,7 @@ def write_later_snapshots(directory: Path) -> SnapshotFolder:
     snapshots, longer = SnapshotFolder(directory / "snapshots", KEY), make_core(45)
     snapshots.open()
     for number in (1, 2):
-        longer.execute(register_node(f"later {number}"))
+        longer.execute(register_node(f"later-{number}"))
         snapshots.write(describe(longer.state))
     return snapshots
 

@@ -186,9 +186,15 @@ def test_region_says_what_is_plain_compressed_and_away(pool: Pool) -> None:
         words = memory.numpy(np.int64)
         for start in range(0, len(words), MIB // 8):
             words[start : start + MIB // 8] = np.arange(start, start + MIB // 8) // 4
-        wait_until(lambda: memory.stats().resident_bytes <= 16 * MIB)
+
+        def is_settled() -> bool:
+            # While a batch is being compressed, its pages count as both plain and compressed.
+            now = memory.stats()
+            total = now.plain_bytes + now.compressed_bytes + now.away_bytes
+            return now.resident_bytes <= 16 * MIB and total == 64 * MIB
+
+        wait_until(is_settled)
         stats = memory.stats()
-        assert stats.plain_bytes + stats.compressed_bytes + stats.away_bytes == 64 * MIB
         assert stats.saved_bytes > 4 * MIB
         assert "compressed to" in repr(stats)
         wait_until(

@@ -21,7 +21,7 @@ from weft.coordinator.chain.requests import chain_key
 from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator_client.encryption import CoordinatorEncryption
-from weft.coordinator_client.http import AsyncHttpxHttp
+from weft.coordinator_client.interfaces import AsyncHttp
 from weft.journal.sqlite import TAIL_NOTE, SqliteJournal
 from weft.journal.tail_note import read_tail
 from weft.keys.machine_key import read_machine_key
@@ -63,7 +63,9 @@ async def open_member(
         raise Misconfigured(message, variable="WEFT_DATA_DIR") from error
     cache, own_env = cache_of(chain, directory, keys.publisher), {**env, "WEFT_DATA_DIR": str(directory)}
 
-    def connect(url: str) -> AsyncHttpxHttp:
+    def connect(url: str) -> AsyncHttp:
+        from weft.coordinator_client.http import AsyncHttpxHttp  # Only a member needs it, and it is slow to import.
+
         encryption = CoordinatorEncryption(url, keyring=lambda: keys.keyring, env=own_env)
         return AsyncHttpxHttp(url, encryption=encryption, fails_over=False, is_trusted=False)
 
