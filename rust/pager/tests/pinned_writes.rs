@@ -53,8 +53,10 @@ fn loses_a_write(writer: Writer, memory: Span, name: &str, mut evict: impl FnMut
     let (file, began) = (source_file(&format!("{name}-{writer:?}"))?, Instant::now());
     let piece = |index: usize| memory.part(index * PIECE_BYTES, PIECE_BYTES).expect("inside");
     let (evicted, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    // It outlives the evictions, which would otherwise take the buffer of a short race for a brief one.
+    let mut ring = None;
     let mut write_and_check = || {
-        let mut ring = if writer == Writer::Direct { None } else { Some(or_skip(Pinned::new(piece(0)))?) };
+        ring = if writer == Writer::Direct { None } else { Some(or_skip(Pinned::new(piece(0)))?) };
         let (mut expected, mut found, mut reads) = ([0; PIECES], vec![0; PIECE_BYTES], 0);
         while evicted.load(Ordering::Relaxed) < wanted || reads < READS_MIN {
             assert!(began.elapsed() < RACE_MAX, "{evicted:?} evictions and {reads} reads");
