@@ -1,9 +1,10 @@
 """Lenders on this machine: a borrower maps their memory and reads it directly, until its right to do so ends."""
 
 import contextlib
+import gc
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,16 +17,16 @@ from weft.model.errors import PageUnavailable, TimedOut, WeftError
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture
-def mapped_extents() -> Callable[[], set[str]]:
-    """Lists the inodes of the lenders' extents that this process has mapped for reading since the test began."""
+@pytest.fixture(autouse=True)
+def collect_garbage() -> None:
+    """An array that an earlier test left in a reference cycle keeps its extent mapped."""
+    gc.collect()
 
-    def listed() -> set[str]:
-        lines = Path("/proc/self/maps").read_text().splitlines()
-        return {line.split()[4] for line in lines if "r--s" in line and "(deleted)" in line}
 
-    before = listed()
-    return lambda: listed() - before
+def mapped_extents() -> set[str]:
+    """The inodes of the lenders' extents that this process has mapped for reading."""
+    lines = Path("/proc/self/maps").read_text().splitlines()
+    return {line.split()[4] for line in lines if "r--s" in line and "(deleted)" in line}
 
 
 def read_repeatedly(memory: Attachment, content: bytes, offset: int) -> None:
@@ -35,7 +36,7 @@ def read_repeatedly(memory: Attachment, content: bytes, offset: int) -> None:
         time.sleep(0.01)
 
 
-def test_local_pages_are_read_from_shared_memory(pool: Pool, mapped_extents) -> None:
+def test_local_pages_are_read_from_shared_memory(pool: Pool) -> None:
     content = content_of(8 * MIB)
     region = pool.filled("sealed", content)
     with region.attach("read") as memory:
@@ -66,7 +67,7 @@ def test_detached_reader_keeps_the_sealed_content(pool: Pool) -> None:
         assert (reader.stats().shared_bytes, bytes(reader.buffer)) == (len(old), new + old[len(new) :])
 
 
-def test_extents_are_not_copied_once_their_readers_have_detached(pool: Pool, mapped_extents) -> None:
+def test_extents_are_not_copied_once_their_readers_have_detached(pool: Pool) -> None:
     region = pool.filled("sealed", content_of(8 * MIB))
     with region.attach("read"):
         before = mapped_extents()
@@ -76,7 +77,7 @@ def test_extents_are_not_copied_once_their_readers_have_detached(pool: Pool, map
         assert mapped_extents() == before
 
 
-def test_region_restricted_to_tcp_maps_nothing(pool: Pool, monkeypatch: pytest.MonkeyPatch, mapped_extents) -> None:
+def test_region_restricted_to_tcp_maps_nothing(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WEFT_TRANSPORT", "tcp")
     content = content_of(4 * MIB)
     region = pool.filled("sealed", content)
@@ -109,7 +110,7 @@ def test_readers_keep_memory_of_killed_local_lender(pool: Pool) -> None:
         region.attach("read")
 
 
-def test_killed_local_lender_never_reads_as_zeros(pool: Pool, mapped_extents) -> None:
+def test_killed_local_lender_never_reads_as_zeros(pool: Pool) -> None:
     content = content_of(8 * MIB)
     region = pool.filled("sealed", content)
     lost, kept = first_offset_at(region, "b"), first_offset_at(region, "a")
@@ -168,7 +169,7 @@ def test_stopped_local_peer_is_readable_and_writes_time_out(
         assert seen == content[::-1], "a write that timed out landed after a later one"
 
 
-def test_killed_local_peer_never_reads_as_zeros(pool: Pool, mapped_extents) -> None:
+def test_killed_local_peer_never_reads_as_zeros(pool: Pool) -> None:
     content, seen = content_of(MIB), bytearray(MIB)
     with connect_to_extent(pool, "b") as (peer, right):
         peer.write_now(right, content)
