@@ -75,6 +75,7 @@ void weft_double_fail_kernel(int failed) { __atomic_store_n(&kernel_failed, fail
 static int opened;
 int weft_double_opened(void) { return __atomic_load_n(&opened, __ATOMIC_SEQ_CST); }
 int weft_double_launches(void) { return __atomic_load_n(&launches, __ATOMIC_SEQ_CST); }
+uint64_t weft_double_used(int device) { return __atomic_load_n(&used[device], __ATOMIC_SEQ_CST); }
 
 static struct context *current(void) { return depth ? stack[depth - 1] : 0; }
 

@@ -69,6 +69,11 @@ class Driver:
         """Kernels that the double ran."""
         return int(self._library.weft_double_launches())
 
+    def used_bytes(self, device: int = 0) -> int:
+        """The memory that is allocated on a device of the double."""
+        self._library.weft_double_used.restype = ctypes.c_uint64
+        return int(self._library.weft_double_used(device))
+
     def fail_kernel(self, *, failed: bool) -> None:
         """Have the double answer as after a failed kernel, or again as before."""
         self._library.weft_double_fail_kernel(int(failed))

@@ -100,7 +100,7 @@ def at_every_step(plugin: StrictPlugin, run: Callable[[int], bool]) -> None:
     gc.collect()
     descriptors = open_descriptors()
     steps = next(step for step in itertools.count() if not run(step))
-    assert steps >= 12, "five pieces take four steps each"
+    assert steps >= 12, "three pieces take four steps each"
     gc.collect()
     until(lambda: open_descriptors() <= descriptors + 1, "only the CUDA double keeps a descriptor")
     assert plugin.open_objects == 0
@@ -160,6 +160,65 @@ def test_refused_grant_leaves_plugin_usable(plugin: StrictPlugin) -> None:
         before = plugin_bytes(pair.caller)
         pair.peer.read_now(pair.advert, pair.local)
         assert (pair.local, plugin_bytes(pair.caller) - before) == (OLD, SIZE)
+
+
+def test_reads_writes_and_refused_writes_share_a_lane(plugin: StrictPlugin) -> None:
+    with connected(plugin) as pair, pair.owner.register(target := bytearray(12 * SIZE)) as registration:
+        await_plugin(pair.caller, pair.peer, pair.advert)
+        writable, read_only = registration.advertise(), pair.registration.advertise(writable=False)
+        with pair.owner.register(bytearray(SIZE)) as other:
+            withdrawn = other.advertise()
+            pair.peer.write(withdrawn, pair.local).wait()
+        before, reads, accepted, refused = plugin_bytes(pair.caller), list[bytearray](), [], []
+        for number in range(12):
+            accepted.append(pair.peer.write(writable, bytes([number]) * SIZE, offset=number * SIZE))
+            refused.append(pair.peer.write(withdrawn, NEW))
+            reads.append(bytearray(SIZE))
+            accepted.append(pair.peer.read(read_only, reads[-1]))
+        for transfer in refused:
+            with pytest.raises(ExtentLost):
+                transfer.wait()
+        assert [transfer.wait() for transfer in accepted] == [SIZE] * 24
+        assert reads == [OLD] * 12
+        assert target == b"".join(bytes([number]) * SIZE for number in range(12))
+        assert (plugin_bytes(pair.caller) - before, pair.trouble) == (24 * SIZE, "")
+
+
+@pytest.mark.parametrize("plugin", ["direct"], indirect=True)
+@pytest.mark.parametrize("operation", ["read", "write"])
+def test_failure_of_peers_plugin_is_reported_although_ours_notices_nothing(
+    plugin: StrictPlugin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: str
+) -> None:
+    theirs = StrictPlugin(Path(shutil.copy(plugin.path, tmp_path)))
+    with listen() as caller:
+        monkeypatch.setenv("WEFT_NET_PLUGIN", str(theirs.path))
+        with listen() as owner:
+            pair = Pair(owner, caller)
+            await_plugin(caller, pair.peer, pair.advert)
+            # The owner's last step but one: it posts the last piece of a read, or the receipt of a write.
+            theirs.arm(4 if operation == "read" else 6, Action.FAIL)
+            pair.start(operation).wait()
+            pair.check(operation)
+            assert theirs.disarm()
+            assert "injected fault" in pair.trouble
+
+
+def test_gpu_rings_are_freed(plugin: StrictPlugin, driver: Driver) -> None:
+    def used_after(failing_step: int | None) -> int:
+        with connected(plugin, gpu=0) as pair:
+            await_plugin(pair.caller, pair.peer, pair.advert)
+            if failing_step is not None:
+                plugin.arm(failing_step, Action.FAIL)
+            pair.start("read").wait()
+            assert failing_step is None or plugin.disarm()
+        return driver.used_bytes()
+
+    gc.collect()
+    assert used_after(None) == used_after(None)
+    # Only the last 16 rings that were closed with pending requests stay allocated.
+    used = [used_after(2 + number % 4) for number in range(32)]
+    assert max(used) - used[0] <= 16 * (4 << 20)
+    assert used[-1] == used[-8]
 
 
 @unpacking

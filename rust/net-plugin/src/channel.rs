@@ -22,6 +22,11 @@ use crate::{Plugin, PluginError};
 const CONNECT_MAX: Duration = Duration::from_secs(15);
 /// How long requests may be pending without any completing. aws-ofi-nccl never reports a dead peer.
 const STALL_MAX: Duration = Duration::from_secs(5);
+/// How often a shorter stall is reported.
+const STALL_REPORTED: Duration = Duration::from_millis(50);
+/// How long a finished receive may wait to be reported with later ones. Each report wakes several threads, which
+/// costs as much CPU time as moving 200 KiB.
+const COALESCING_MAX: Duration = Duration::from_micros(600);
 
 /// A random number that identifies a channel to its peer.
 pub type Nonce = [u8; 16];
@@ -36,8 +41,10 @@ pub enum Event {
         /// Whether the channel moves GPU memory without a copy to the host.
         is_on_gpu: bool,
     },
-    /// The oldest transfer of this direction needs its memory no more: it was received, or copied for sending.
-    Moved(Direction),
+    /// So many of the oldest receives are complete.
+    Received(usize),
+    /// Requests are pending, and none has completed for a while. Only the peer can tell whether its end has failed.
+    Stalled,
     /// It has ended, and accesses no memory any more.
     Failed(PluginError),
 }
@@ -70,11 +77,15 @@ pub(crate) struct State {
     listener: Option<Listener>,
     sends: Backlog,
     receives: Backlog,
-    /// Whether the nonce was sent, and whether it was received.
-    has_proved: bool,
+    /// Whether the nonce was received.
     is_trusted: bool,
-    /// When it last began to wait for the plugin.
+    /// Receives that are not complete, besides that of the nonce.
+    incomplete: usize,
+    /// Complete receives that were not reported, and since when.
+    unreported: Option<(usize, Instant)>,
+    /// When it last began to wait for the plugin, and when that is next reported as a stall.
     waits_since: Instant,
+    stalls_at: Instant,
 }
 
 impl State {
@@ -107,22 +118,29 @@ impl State {
             listener: Some(listener),
             sends,
             receives,
-            has_proved: false,
             is_trusted: false,
+            incomplete: 0,
+            unreported: None,
             waits_since: now,
+            stalls_at: now,
         };
         Ok((state, handle))
     }
 
     pub fn connect(&mut self, handle: Handle, now: Instant) {
         self.dialer = Some(Dialer::new(self.device, handle));
-        self.waits_since = now;
+        self.begin_wait(now);
+    }
+
+    fn begin_wait(&mut self, now: Instant) {
+        (self.waits_since, self.stalls_at) = (now, now + STALL_REPORTED);
     }
 
     pub fn push(&mut self, direction: Direction, memory: Arc<dyn Memory>, length: usize, now: Instant) {
         if !self.is_busy() {
-            self.waits_since = now;
+            self.begin_wait(now);
         }
+        self.incomplete += usize::from(direction == Direction::Receive);
         (if direction == Direction::Send { &mut self.sends } else { &mut self.receives }).push(memory, length);
     }
 
@@ -137,16 +155,20 @@ impl State {
 
     /// Whether it must be advanced.
     pub fn is_busy(&self) -> bool {
-        let (Some(sender), Some(receiver)) = (&self.sender, &self.receiver) else { return self.is_connecting() };
-        !(sender.is_idle() && receiver.is_idle() && self.sends.is_empty() && self.receives.is_empty())
+        let is_connected = self.sender.is_some() && self.receiver.is_some();
+        if is_connected { !(self.sends.is_idle() && self.receives.is_idle()) } else { self.is_connecting() }
     }
 
     /// Takes one step in each direction. Returns whether anything moved.
     pub fn advance(&mut self, now: Instant, report: &dyn Fn(Event)) -> Result<bool, PluginError> {
         let _context = self.gpu.map(Gpu::enter);
-        let has_moved = if self.is_connecting() { self.advance_connecting()? } else { self.advance_pipes(report)? };
+        let has_moved =
+            if self.is_connecting() { self.advance_connecting()? } else { self.advance_pipes(now, report)? };
         if has_moved {
-            self.waits_since = now;
+            self.begin_wait(now);
+        } else if self.is_trusted && now >= self.stalls_at {
+            self.stalls_at = now + STALL_REPORTED;
+            report(Event::Stalled);
         }
         let (limit, doing) =
             if self.is_trusted { (STALL_MAX, "moved nothing") } else { (CONNECT_MAX, "did not connect") };
@@ -180,22 +202,21 @@ impl State {
         Ok(connection)
     }
 
-    fn advance_pipes(&mut self, report: &dyn Fn(Event)) -> Result<bool, PluginError> {
+    fn advance_pipes(&mut self, now: Instant, report: &dyn Fn(Event)) -> Result<bool, PluginError> {
         let (Some(sender), Some(receiver)) = (&mut self.sender, &mut self.receiver) else { return Ok(false) };
-        let sent = sender.step(&mut self.sends)?;
-        if sent == Step::Transfer && std::mem::replace(&mut self.has_proved, true) {
-            report(Event::Moved(Direction::Send));
+        let (has_sent, received) = (sender.step(&mut self.sends)?, receiver.step(&mut self.receives)?);
+        if received == Step::Transfer && !std::mem::replace(&mut self.is_trusted, true) {
+            report(Event::Connected { is_on_gpu: self.gpu.is_some() });
+        } else if received == Step::Transfer {
+            self.incomplete -= 1;
+            self.unreported.get_or_insert((0, now)).0 += 1;
         }
-        let received = receiver.step(&mut self.receives)?;
-        if received == Step::Transfer {
-            let is_proof = !std::mem::replace(&mut self.is_trusted, true);
-            report(if is_proof {
-                Event::Connected { is_on_gpu: self.gpu.is_some() }
-            } else {
-                Event::Moved(Direction::Receive)
-            });
+        // At least half of the user's transfers stay in flight, so the link is busy while it replaces the others.
+        let is_due = |&mut (count, since): &mut _| count >= self.incomplete || now >= since + COALESCING_MAX;
+        if let Some((count, _)) = self.unreported.take_if(is_due) {
+            report(Event::Received(count));
         }
-        Ok(sent.max(received) != Step::Nothing)
+        Ok(has_sent || received != Step::Nothing)
     }
 }
 

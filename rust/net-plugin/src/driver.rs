@@ -17,7 +17,7 @@ use crate::channel::{Event, Nonce, State};
 use crate::transfer::{Direction, Memory};
 use crate::{Plugin, PluginError};
 
-/// Most channels of one endpoint. Each has two rings of 2 MiB.
+/// Most channels of one endpoint. Each has two rings of 4 MiB.
 const CHANNELS_MAX: usize = 256;
 /// How long to poll without a pause after the last progress: a piece's time on a link of 2 Gbit/s.
 const SPIN: Duration = Duration::from_millis(2);

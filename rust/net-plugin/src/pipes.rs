@@ -15,30 +15,38 @@ use crate::ring::{self, PIECE_BYTES, SLOTS};
 use crate::transfer::Memory;
 use crate::unpacking::Unpacker;
 
-/// What one step achieved.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// What one step of a receiver has delivered.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     Nothing,
     Piece,
-    /// The last piece of a transfer was copied.
+    /// The last piece of a transfer.
     Transfer,
 }
 
-/// The transfers of one direction that are not yet posted in full.
-#[derive(Default)]
+/// The transfers of one direction that are not yet posted in full, and the slots for them.
 pub struct Backlog {
     transfers: VecDeque<(Arc<dyn Memory>, usize)>,
     /// How many bytes of the first are posted.
     offset: usize,
     /// How many pieces were posted so far.
     posted: usize,
+    /// The last is used next, because it is the most likely to be in the CPU's cache.
+    free_slots: Vec<usize>,
 }
 
 struct Piece {
     number: usize,
+    slot: usize,
     memory: Arc<dyn Memory>,
     bytes: Range<usize>,
     is_last: bool,
+}
+
+impl Default for Backlog {
+    fn default() -> Self {
+        Self { transfers: VecDeque::new(), offset: 0, posted: 0, free_slots: (0..SLOTS).collect() }
+    }
 }
 
 impl Backlog {
@@ -47,81 +55,82 @@ impl Backlog {
         self.transfers.push_back((memory, length));
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.transfers.is_empty()
+    /// Whether no piece waits or is in flight.
+    pub fn is_idle(&self) -> bool {
+        self.transfers.is_empty() && self.free_slots.len() == SLOTS
     }
 
-    fn peek(&self) -> Option<Piece> {
-        let (memory, length) = self.transfers.front()?;
-        let bytes = self.offset..(*length).min(self.offset + PIECE_BYTES);
-        Some(Piece { number: self.posted, memory: Arc::clone(memory), is_last: bytes.end == *length, bytes })
-    }
-
-    fn pop(&mut self, piece: &Piece) {
+    /// Takes the next piece, if it is ready and a slot is free.
+    fn pop(&mut self) -> Option<Piece> {
+        let (memory, length) = self.transfers.front().filter(|(memory, _)| memory.is_ready())?;
+        let (slot, bytes) = (self.free_slots.pop()?, self.offset..(*length).min(self.offset + PIECE_BYTES));
+        let piece =
+            Piece { number: self.posted, slot, memory: Arc::clone(memory), is_last: bytes.end == *length, bytes };
         self.posted += 1;
         self.offset = if piece.is_last { 0 } else { piece.bytes.end };
         if piece.is_last {
             self.transfers.pop_front();
         }
+        Some(piece)
     }
 }
 
 impl Piece {
     fn slot(&self, connection: &Connection) -> Span {
-        connection.ring().slot(self.number, self.bytes.len())
-    }
-
-    fn step(&self) -> Step {
-        if self.is_last { Step::Transfer } else { Step::Piece }
+        connection.ring().slot(self.slot, self.bytes.len())
     }
 }
 
 pub struct Sender {
     connection: Connection,
-    in_flight: VecDeque<Request>,
-    /// Whether the next piece is in its slot already, because the plugin had no capacity for it.
-    is_filled: bool,
+    /// A piece that is in its slot, and for which the plugin had no capacity yet.
+    unposted: Option<Piece>,
+    in_flight: VecDeque<(Request, Piece)>,
 }
 
 impl Sender {
     pub fn new(connection: Connection) -> Self {
-        Self { connection, in_flight: VecDeque::with_capacity(SLOTS), is_filled: false }
-    }
-
-    pub fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+        Self { connection, unposted: None, in_flight: VecDeque::with_capacity(SLOTS) }
     }
 
     /// Posts one piece and tests the oldest. Some plugins send only while they are tested, so the two alternate.
-    pub fn step(&mut self, backlog: &mut Backlog) -> Result<Step, PluginError> {
-        let mut step = Step::Nothing;
-        if self.in_flight.len() < SLOTS
-            && let Some(piece) = backlog.peek()
+    /// Returns whether anything moved.
+    pub fn step(&mut self, backlog: &mut Backlog) -> Result<bool, PluginError> {
+        if self.unposted.is_none()
+            && let Some(piece) = backlog.pop()
         {
             let slot = piece.slot(&self.connection);
-            if !std::mem::replace(&mut self.is_filled, true) {
-                piece.memory.lend(piece.bytes.clone(), &mut |sources| ring::fill(slot, sources))?;
-            }
-            if let Some(request) = self.connection.post(slot)? {
-                self.in_flight.push_back(request);
-                self.is_filled = false;
-                backlog.pop(&piece);
-                step = piece.step();
-            }
+            piece.memory.lend(piece.bytes.clone(), &mut |sources| ring::fill(slot, sources))?;
+            self.unposted = Some(piece);
         }
-        if let Some(oldest) = self.in_flight.front()
+        let mut has_moved = post(&mut self.connection, &mut self.unposted, &mut self.in_flight)?;
+        if let Some((oldest, piece)) = self.in_flight.front()
             && self.connection.test(oldest, None)?
         {
+            backlog.free_slots.push(piece.slot);
             self.in_flight.pop_front();
-            step = step.max(Step::Piece);
+            has_moved = true;
         }
-        Ok(step)
+        Ok(has_moved)
     }
+}
+
+/// Offers a piece to the plugin. Returns whether there was one, and it was taken.
+fn post(
+    connection: &mut Connection,
+    unposted: &mut Option<Piece>,
+    in_flight: &mut VecDeque<(Request, Piece)>,
+) -> Result<bool, PluginError> {
+    let Some(piece) = unposted else { return Ok(false) };
+    let Some(request) = connection.post(piece.slot(connection))? else { return Ok(false) };
+    in_flight.extend(unposted.take().map(|piece| (request, piece)));
+    Ok(true)
 }
 
 pub struct Receiver {
     connection: Connection,
     unpacker: Option<Unpacker>,
+    unposted: Option<Piece>,
     in_flight: VecDeque<(Request, Piece)>,
     /// The flush that follows the oldest receive.
     flush: Option<Request>,
@@ -129,21 +138,16 @@ pub struct Receiver {
 
 impl Receiver {
     pub fn new(connection: Connection, unpacker: Option<Unpacker>) -> Self {
-        Self { connection, unpacker, in_flight: VecDeque::with_capacity(SLOTS), flush: None }
-    }
-
-    pub fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+        Self { connection, unpacker, unposted: None, in_flight: VecDeque::with_capacity(SLOTS), flush: None }
     }
 
     /// Posts the pieces that fit, and delivers the oldest if it has arrived.
     pub fn step(&mut self, backlog: &mut Backlog) -> Result<Step, PluginError> {
-        while self.in_flight.len() < SLOTS
-            && let Some(piece) = backlog.peek()
-            && let Some(request) = self.connection.post(piece.slot(&self.connection))?
-        {
-            backlog.pop(&piece);
-            self.in_flight.push_back((request, piece));
+        loop {
+            self.unposted = self.unposted.take().or_else(|| backlog.pop());
+            if !post(&mut self.connection, &mut self.unposted, &mut self.in_flight)? {
+                break;
+            }
         }
         if !self.has_oldest_arrived()? {
             return Ok(Step::Nothing);
@@ -157,7 +161,8 @@ impl Receiver {
         } else {
             piece.memory.lend(piece.bytes.clone(), &mut |targets| ring::drain(slot, targets))?;
         }
-        Ok(piece.step())
+        backlog.free_slots.push(piece.slot);
+        Ok(if piece.is_last { Step::Transfer } else { Step::Piece })
     }
 
     fn has_oldest_arrived(&mut self) -> Result<bool, PluginError> {

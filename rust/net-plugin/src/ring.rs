@@ -11,8 +11,8 @@ use weft_sys::memory::{Mapping, Span};
 use crate::PluginError;
 
 /// Most bytes of one request: few enough to stay in a CPU's cache between Weft's copy and the plugin's. Google's plugin
-/// exits beyond 2,048 fragments, so this allows for 128 bytes each.
-pub const PIECE_BYTES: usize = 256 << 10;
+/// exits beyond 2,048 fragments, so this allows for 256 bytes each.
+pub const PIECE_BYTES: usize = 512 << 10;
 /// Most requests in flight on a connection: what every version of the ABI guarantees.
 pub const SLOTS: usize = 8;
 /// How many rings stay allocated after their connection was closed with pending requests.
@@ -47,10 +47,10 @@ impl Ring {
         matches!(self, Self::Gpu(_))
     }
 
-    /// The first `length` bytes of the slot for a connection's request with this number.
+    /// The first `length` bytes of a slot.
     pub fn slot(&self, number: usize, length: usize) -> Span {
         assert!((1..=PIECE_BYTES).contains(&length), "a piece fits one slot");
-        self.span().part(number % SLOTS * PIECE_BYTES, length).expect("the slot is in the ring")
+        self.span().part(number * PIECE_BYTES, length).expect("the slot is in the ring")
     }
 
     /// Delays the reuse of its addresses, because the ABI does not promise that closing a connection stops its DMA.

@@ -27,4 +27,9 @@ pub trait Memory: Send + Sync {
         bytes: Range<usize>,
         copy: &mut dyn FnMut(&[Span]) -> Result<(), PluginError>,
     ) -> Result<(), PluginError>;
+
+    /// Whether a send may begin. Later sends wait behind it. Only a receive of the same channel may change the answer.
+    fn is_ready(&self) -> bool {
+        true
+    }
 }

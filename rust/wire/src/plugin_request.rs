@@ -3,7 +3,7 @@
 //! ```text
 //! offer    1 u8   nonce [16]   handle [128]   piece bytes u32   the plugin's name      answered with a handle
 //! start    2 u8   is write u8  handle u64     length u64        ranges
-//! finish   3 u8   is write u8
+//! check    3 u8
 //! ```
 
 use crate::{Range, Reader, WireError, decode_ranges};
@@ -25,7 +25,7 @@ pub enum PluginRequest {
         /// The plugin's own name.
         name: String,
     },
-    /// Announces a transfer. Once the owner has accepted it, both ends queue its payload.
+    /// Announces a transfer. The payload of a write follows at once, and that of a read if the owner accepts it.
     Start {
         /// Whether the owner receives.
         is_write: bool,
@@ -34,11 +34,8 @@ pub enum PluginRequest {
         /// At least one range in it.
         ranges: Vec<Range>,
     },
-    /// Asks for the result of the oldest accepted transfer of this direction that was not asked for yet.
-    Finish {
-        /// Whether the owner receives.
-        is_write: bool,
-    },
+    /// Asks whether the owner's plugin has failed. The refusal says why.
+    Check,
 }
 
 impl PluginRequest {
@@ -54,7 +51,7 @@ impl PluginRequest {
                 bytes.extend(ranges.iter().flat_map(|range| range.encode()));
                 bytes
             }
-            Self::Finish { is_write } => vec![3, u8::from(*is_write)],
+            Self::Check => vec![3],
         }
     }
 
@@ -80,7 +77,7 @@ impl PluginRequest {
                 let (handle, length) = (reader.u64()?, reader.u64()?);
                 Ok(Self::Start { is_write: *is_write == 1, handle, ranges: decode_ranges(&rest[16..], length)? })
             }
-            [3, is_write @ 0..=1] => Ok(Self::Finish { is_write: *is_write == 1 }),
+            [3] => Ok(Self::Check),
             _ => Err(WireError::Payload("this is not a request about a network plugin")),
         }
     }
@@ -96,7 +93,7 @@ mod tests {
         for request in [
             PluginRequest::Offer { nonce: [1; 16], handle: Box::new([2; 128]), piece_bytes: 3, name: String::new() },
             PluginRequest::Start { is_write: true, handle: 5, ranges },
-            PluginRequest::Finish { is_write: false },
+            PluginRequest::Check,
         ] {
             let bytes = request.encode();
             assert_eq!(PluginRequest::decode(&bytes), Ok(request));

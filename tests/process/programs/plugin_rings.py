@@ -9,7 +9,7 @@ from pathlib import Path
 from harness.net_plugins.strict import Action, StrictPlugin
 from weft.dataplane.endpoint import Endpoint
 
-RING_BYTES = 2 << 20
+RING_BYTES = 4 << 20
 RETIRED_MAX = 16
 CONTENT = b"\1" * RING_BYTES
 

@@ -140,7 +140,7 @@ def test_owner_is_killed_or_stopped_at_any_step(plugin: StrictPlugin, victim: Vi
             assert buffer == REUSED, "bytes arrived after the end"
             if not has_fired:
                 break
-    assert failures >= 12, "connecting and five pieces take more steps"
+    assert failures >= 12, "connecting and three pieces take more steps"
 
 
 @pytest.mark.parametrize("operation", ["read", "write"])
@@ -158,7 +158,7 @@ def test_caller_is_killed_or_stopped_at_any_step(plugin: StrictPlugin, victim: V
             assert buffer == REUSED, "bytes arrived after the end"
             if not has_fired:
                 break
-    assert step >= 12, "connecting and five pieces take more steps"
+    assert step >= 12, "connecting and three pieces take more steps"
 
 
 @pytest.mark.parametrize("plugin", ["direct"], indirect=True)

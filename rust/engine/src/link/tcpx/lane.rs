@@ -4,81 +4,43 @@ use std::cell::Cell;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use weft_net_plugin::{Channel, Direction, Event, Memory, PluginError};
-use weft_sys::lock::MutexExt;
-use weft_sys::memory::{Span, Spans};
+use weft_net_plugin::{Channel, Direction, Event, Memory};
+use weft_sys::memory::Span;
 use weft_sys::readiness::{self, Interest, Poller, Waker};
 use weft_transport::{
     Driven, Finished, Forgotten, Outcome, Payload, PeerIdentity, Submission, TcpDriven, TransportError,
 };
 use weft_wire::{Code, Header, Kind, PLUGIN_TOPIC, PluginRequest, Range, Refusal};
 
+use super::RECEIPT;
 use super::health::Health;
+use super::loan::{Loan, Receipt};
 
-/// Smaller payloads of host memory stay on TCP, where they need one round trip instead of two. An estimate: no network
-/// card was measured.
+/// Smaller payloads of host memory stay on TCP, where they pass through fewer threads. An estimate: no network card was
+/// measured.
 const PLUGIN_BYTES_MIN: u64 = 64 << 10;
 /// The TCP connection's token in the poller.
 const TCP: u64 = 0;
+/// The id of the lane's own request, far from both ends of the range, where drivers take theirs.
+const CHECK: u64 = 1 << 63;
 
 /// A channel that the peer has agreed to, and what its driver reports.
 pub struct Offered {
     pub channel: Channel,
-    /// At most one event for each outstanding request, and three more.
+    /// At most one event for each outstanding request, three more, and those of one stall of a few seconds.
     pub events: Receiver<Event>,
 }
 
-/// The memory of a request, until the request is forgotten.
-struct Loan {
-    direction: Direction,
-    spans: Mutex<Option<Spans>>,
-}
-
-impl Loan {
-    /// Waits for a copy in progress. Afterwards the driver's thread does not access the memory.
-    fn recall(&self) {
-        *self.spans.lock_unpoisoned() = None;
-    }
-
-    fn is_recalled(&self) -> bool {
-        self.spans.lock_unpoisoned().is_none()
-    }
-}
-
-impl Memory for Loan {
-    fn lend(
-        &self,
-        bytes: std::ops::Range<usize>,
-        copy: &mut dyn FnMut(&[Span]) -> Result<(), PluginError>,
-    ) -> Result<(), PluginError> {
-        match &*self.spans.lock_unpoisoned() {
-            Some(spans) => copy(&weft_transport::parts(spans, bytes.start, bytes.end).collect::<Spans>()),
-            None if self.direction == Direction::Receive => Ok(()),
-            None => Err(PluginError("a write was cancelled".to_owned())),
-        }
-    }
-}
-
-/// What a request waits for. A write asks for its result once its payload is copied, and a read at once.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Awaits {
-    /// The answer to `Start`.
-    Admission,
-    PayloadAndResult,
-    Payload,
-    /// The answer to `Finish`.
-    Result,
-}
-
-/// A request whose payload the plugin carries. Its two messages use its id, one after the other.
+/// A request whose payload the plugin carries.
 struct Carried {
     submission: Submission,
     loan: Arc<Loan>,
-    awaits: Awaits,
+    /// Why the owner drops the payload of a write.
+    refusal: Option<Refusal>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,8 +62,9 @@ pub struct PluginLane {
     poller: Poller,
     tcp_interest: Cell<Interest>,
     carried: HashMap<u64, Carried>,
-    /// The requests whose payload is queued, in order, by direction.
-    queued: [VecDeque<u64>; 2],
+    /// The answered requests, in the order in which their payloads and receipts arrive.
+    receiving: VecDeque<u64>,
+    is_checking: bool,
     /// Finished requests that the plugin carried, until `used_tcp` asks.
     delivered: HashSet<u64>,
     /// Handles whose memory the owner serves only over TCP.
@@ -122,7 +85,8 @@ impl PluginLane {
             poller,
             tcp_interest: Cell::new(interest),
             carried: HashMap::new(),
-            queued: Default::default(),
+            receiving: VecDeque::new(),
+            is_checking: false,
             delivered: HashSet::new(),
             tcp_only: HashSet::new(),
         })
@@ -145,24 +109,23 @@ impl PluginLane {
         };
         let can = self.reach != Reach::Nothing && !self.tcp_only.contains(&submission.header.handle);
         let should = submission.header.length >= PLUGIN_BYTES_MIN || weft_cuda::holds_any(spans);
-        (can && should).then(|| Loan { direction, spans: Mutex::new(Some(spans.clone())) })
+        (can && should).then(|| Loan::new(direction, spans.clone()))
     }
 
     fn take_event(&mut self, event: Event, finished: &mut Vec<Finished>) -> Result<(), TransportError> {
         match event {
             Event::Listening(_) => unreachable!("the offer took the only one"),
             Event::Connected { is_on_gpu } => self.reach = if is_on_gpu { Reach::Gpu } else { Reach::Host },
-            Event::Moved(direction) => {
-                let id = self.queued[direction as usize].pop_front().expect("only queued payload moves");
-                let request = self.carried.get_mut(&id).expect("it stays until it is finished");
-                if direction == Direction::Send {
-                    request.awaits = Awaits::Result;
-                    ask(&mut self.tcp, id, &PluginRequest::Finish { is_write: true });
-                } else if request.awaits == Awaits::PayloadAndResult {
-                    request.awaits = Awaits::Result;
-                } else {
-                    self.deliver(id, finished);
+            Event::Received(count) => {
+                for _ in 0..count {
+                    let id = self.receiving.pop_front().expect("only queued receives complete");
+                    self.finish(id, finished);
                 }
+            }
+            Event::Stalled if self.carried.is_empty() || self.is_checking => {}
+            Event::Stalled => {
+                self.is_checking = true;
+                ask(&mut self.tcp, CHECK, &PluginRequest::Check);
             }
             Event::Failed(error) if self.carried.is_empty() => {
                 self.health.fail(error.0);
@@ -175,54 +138,58 @@ impl PluginLane {
 
     fn take_answer(&mut self, answer: Finished, finished: &mut Vec<Finished>) -> Result<(), TransportError> {
         let id = answer.id;
-        let Some(request) = self.carried.get_mut(&id) else {
+        if id != CHECK && !self.carried.contains_key(&id) {
             finished.push(answer);
             return Ok(());
-        };
-        match (request.awaits, answer.outcome) {
-            (Awaits::Admission, Outcome::Done(..)) => {
-                let (direction, length) = (request.loan.direction, request.submission.header.length as usize);
-                let channel = &self.offered.as_ref().expect("it stays while it carries requests").channel;
-                channel.transfer(direction, Arc::clone(&request.loan) as _, length);
-                self.queued[direction as usize].push_back(id);
-                request.awaits = Awaits::Payload;
-                if direction == Direction::Receive {
-                    request.awaits = Awaits::PayloadAndResult;
-                    ask(&mut self.tcp, id, &PluginRequest::Finish { is_write: false });
-                }
-            }
-            (Awaits::Admission, Outcome::Refused(refusal)) if refusal.code != Code::Internal => {
-                self.take_refusal(id, refusal, finished);
-            }
-            (_, Outcome::Refused(refusal)) => return Err(self.break_off(refusal.detail)),
-            (Awaits::PayloadAndResult, Outcome::Done(..)) => request.awaits = Awaits::Payload,
-            (Awaits::Result, Outcome::Done(..)) => self.deliver(id, finished),
-            (Awaits::Payload, Outcome::Done(..)) => unreachable!("no message of it is outstanding"),
         }
+        let refusal = match answer.outcome {
+            Outcome::Refused(refusal) if refusal.code == Code::Internal => return Err(self.break_off(refusal.detail)),
+            Outcome::Refused(refusal) => Some(refusal),
+            Outcome::Done(..) => None,
+        };
+        let Some(request) = self.carried.get_mut(&id) else {
+            self.is_checking = false;
+            return Ok(());
+        };
+        request.refusal = refusal;
+        let (memory, length): (Arc<dyn Memory>, _) = match request.loan.direction {
+            Direction::Send => (Arc::new(Receipt), RECEIPT.len()),
+            Direction::Receive if request.refusal.is_none() => (Arc::clone(&request.loan) as _, request.loan.length),
+            Direction::Receive => {
+                self.finish(id, finished);
+                return Ok(());
+            }
+        };
+        self.channel().transfer(Direction::Receive, memory, length);
+        self.receiving.push_back(id);
         Ok(())
     }
 
-    /// The owner did not accept a transfer, so nothing was queued.
-    fn take_refusal(&mut self, id: u64, mut refusal: Refusal, finished: &mut Vec<Finished>) {
-        let Carried { submission, loan, .. } = self.carried.remove(&id).expect("it was answered");
-        let Some(spans) = loan.spans.lock_unpoisoned().take() else { return };
-        if refusal.code == Code::NotSupported {
-            self.tcp_only.insert(submission.header.handle);
-            if !weft_cuda::holds_any(&spans) {
-                return self.tcp.submit(submission);
-            }
-            // When the driver repeats the request, it passes through a pinned buffer.
-            refusal.code = Code::Busy;
-        }
-        finished.push(Finished { id, outcome: Outcome::Refused(refusal) });
+    fn channel(&self) -> &Channel {
+        &self.offered.as_ref().expect("it stays while it carries requests").channel
     }
 
-    fn deliver(&mut self, id: u64, finished: &mut Vec<Finished>) {
-        self.health.succeed();
-        if !self.carried.remove(&id).expect("it is finished once").loan.is_recalled() {
-            self.delivered.insert(id);
-            finished.push(Finished { id, outcome: Outcome::Done(Header::new(Kind::Reply, 0), Vec::new()) });
-        }
+    /// Ends a request of which nothing is in flight.
+    fn finish(&mut self, id: u64, finished: &mut Vec<Finished>) {
+        let Carried { submission, loan, refusal } = self.carried.remove(&id).expect("it is finished once");
+        let Some(spans) = loan.recall() else { return };
+        let outcome = match refusal {
+            None => {
+                self.health.succeed();
+                self.delivered.insert(id);
+                Outcome::Done(Header::new(Kind::Reply, 0), Vec::new())
+            }
+            Some(refusal) if refusal.code == Code::NotSupported => {
+                self.tcp_only.insert(submission.header.handle);
+                if !weft_cuda::holds_any(&spans) {
+                    return self.tcp.submit(submission);
+                }
+                // When the driver repeats the request, it passes through a pinned buffer.
+                Outcome::Refused(Refusal { code: Code::Busy, ..refusal })
+            }
+            Some(refusal) => Outcome::Refused(refusal),
+        };
+        finished.push(Finished { id, outcome });
     }
 
     fn break_off(&self, reason: String) -> TransportError {
@@ -252,14 +219,18 @@ fn ask(tcp: &mut TcpDriven, id: u64, request: &PluginRequest) {
 
 impl Driven for PluginLane {
     fn submit(&mut self, submission: Submission) {
+        assert_ne!(submission.id, CHECK);
         self.await_plugin(Duration::ZERO);
         let Some(loan) = self.loan_for(&submission) else { return self.tcp.submit(submission) };
         let Header { handle, offset, length, .. } = submission.header;
         let ranges =
             if submission.ranges.is_empty() { vec![Range { offset, length }] } else { submission.ranges.to_vec() };
-        let is_write = loan.direction == Direction::Send;
+        let (is_write, loan) = (loan.direction == Direction::Send, Arc::new(loan));
+        if is_write {
+            self.channel().transfer(Direction::Send, Arc::clone(&loan) as _, loan.length);
+        }
         ask(&mut self.tcp, submission.id, &PluginRequest::Start { is_write, handle, ranges });
-        self.carried.insert(submission.id, Carried { submission, loan: Arc::new(loan), awaits: Awaits::Admission });
+        self.carried.insert(submission.id, Carried { submission, loan, refusal: None });
     }
 
     fn advance(&mut self, finished: &mut Vec<Finished>) -> Result<bool, TransportError> {
@@ -267,7 +238,7 @@ impl Driven for PluginLane {
     }
 
     fn advance_sleeping(&mut self, finished: &mut Vec<Finished>, slice: Duration) -> Result<bool, TransportError> {
-        if self.carried.is_empty() {
+        if self.carried.is_empty() && !self.is_checking {
             return self.tcp.advance_sleeping(finished, slice);
         }
         if let Some((descriptor, interest)) = self.readiness() {
@@ -288,12 +259,12 @@ impl Driven for PluginLane {
         let Some(request) = self.carried.get(&id) else { return self.tcp.forget(id) };
         request.loan.recall();
         // The payload of a read is received and dropped. The owner would wait for the rest of a write forever.
-        let is_torn = request.loan.direction == Direction::Send && request.awaits != Awaits::Result;
+        let is_torn = request.loan.direction == Direction::Send && !request.loan.is_copied();
         if is_torn { Forgotten::Torn } else { Forgotten::Sent }
     }
 
     fn outstanding(&self) -> usize {
-        self.tcp.outstanding() + self.carried.values().filter(|request| request.awaits == Awaits::Payload).count()
+        self.tcp.outstanding() + self.receiving.len()
     }
 
     fn readiness(&self) -> Option<(BorrowedFd<'_>, Interest)> {
@@ -337,7 +308,8 @@ impl Driven for PluginLane {
     }
 
     fn close(&mut self) {
-        self.carried.drain().for_each(|(_, request)| request.loan.recall());
+        self.carried.drain().for_each(|(_, request)| drop(request.loan.recall()));
+        self.receiving.clear();
         (self.offered, self.reach) = (None, Reach::Nothing);
         self.tcp.close();
     }

@@ -4,16 +4,21 @@
 //!          caller                                      owner
 //!   TCP    offer: nonce, handle ─────────────────────► listens and connects; answers with its handle
 //!   TCP    start: handle, ranges ────────────────────► checks the grant; accepts or refuses
-//!   plugin                       ◄════ payload ══════►
-//!   TCP    finish ───────────────────────────────────► answers once the payload is copied
+//!   plugin                       ◄════ payload ═══════ a read, if it was accepted
+//!   plugin a write ══════════════════ payload ═══════► copies it, or drops it if it was refused
+//!   plugin                       ◄════ receipt ═══════
+//!   TCP    check, if nothing moves ──────────────────► refuses if its plugin has failed
 //! ```
 //!
-//! `dialing` makes a lane, `lane` is the caller's side, and `serving` the owner's. What if the plugin fails? The lane
+//! So a transfer takes one TCP round trip, which overlaps its payload, and ends with one receive of the caller.
+//!
+//! `dialing` makes a lane, `lane` and `loan` are the caller's side, and `serving` the owner's. What if the plugin fails? The lane
 //! breaks, and its driver repeats the requests on a new one. That one uses only TCP until the pause in `health` is over.
 
 mod dialing;
 mod health;
 mod lane;
+mod loan;
 mod serving;
 
 use std::sync::{Arc, Weak};
@@ -23,6 +28,9 @@ use weft_transport::{Identity, Server};
 
 pub(crate) use dialing::PluginTransport;
 pub(crate) use serving::ServedChannel;
+
+/// The payload by which an owner confirms that a write has arrived in full.
+const RECEIPT: [u8; 16] = *b"write is applied";
 
 /// An endpoint's plugin, or why it has none.
 pub(crate) struct Tcpx {

@@ -1,16 +1,17 @@
 //! The owner's side: answers one connection's requests about the plugin, and lends it the advertised memory.
 
-use std::sync::{Arc, Mutex};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use weft_net_plugin::{Channel, Direction, Event, Handle, Memory, Nonce, PIECE_BYTES, PluginError};
-use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Span, Spans};
 use weft_transport::{Admit, Admitted, SideChannel, Ticket};
 use weft_wire::{Code, PluginRequest, Refusal};
 
-use super::{NOT_SELECTED, Tcpx};
+use super::{NOT_SELECTED, RECEIPT, Tcpx};
 
-/// Most transfers in one direction whose result was not asked for: four times a lane's window.
+/// Most transfers whose payload or receipt is not sent yet: four times a lane's window.
 const UNFINISHED_MAX: usize = 256;
 
 type Answer = Result<Option<Vec<u8>>, Refusal>;
@@ -20,43 +21,15 @@ pub struct ServedChannel {
     tcpx: Option<Arc<Tcpx>>,
     gpu: Option<u16>,
     channel: Option<Channel>,
-    /// Accepted transfers whose result was not asked for, by direction.
-    unfinished: [usize; 2],
-    progress: Arc<Mutex<Progress>>,
-}
-
-/// What the driver's thread has reported.
-#[derive(Default)]
-struct Progress {
-    /// Transfers that were copied before their result was asked for, by direction.
-    moved: [usize; 2],
-    /// The request that the connection waits with: a `Finish` of this direction, or the offer.
-    waiting: Option<(Ticket, Option<Direction>)>,
-    failure: Option<Refusal>,
-}
-
-impl Progress {
-    /// Records an event. Returns the answer to the waiting request, if the event decides that.
-    fn record(&mut self, event: Event) -> Option<(Ticket, Result<Vec<u8>, Refusal>)> {
-        let answer = match event {
-            Event::Listening(handle) => Ok(handle.to_vec()),
-            Event::Connected { .. } => return None,
-            Event::Moved(direction) if self.waiting.is_some_and(|(_, awaited)| awaited == Some(direction)) => {
-                Ok(Vec::new())
-            }
-            Event::Moved(direction) => {
-                self.moved[direction as usize] += 1;
-                return None;
-            }
-            Event::Failed(error) => Err(self.failure.insert(Refusal::new(Code::Internal, error.0)).clone()),
-        };
-        self.waiting.take().map(|(ticket, _)| (ticket, answer))
-    }
+    /// Each unfinished transfer has a clone.
+    unfinished: Arc<()>,
+    /// Why the channel has ended.
+    failure: Arc<OnceLock<Refusal>>,
 }
 
 impl ServedChannel {
     pub fn new(tcpx: Option<Arc<Tcpx>>, gpu: Option<u16>) -> Self {
-        Self { tcpx, gpu, channel: None, unfinished: [0; 2], progress: Arc::default() }
+        Self { tcpx, gpu, channel: None, unfinished: Arc::default(), failure: Arc::default() }
     }
 
     fn accept_offer(&mut self, ticket: Ticket, nonce: Nonce, handle: Handle, theirs: (&str, usize)) -> Answer {
@@ -71,80 +44,102 @@ impl ServedChannel {
         if self.channel.is_some() {
             return Err(Refusal::new(Code::BadFrame, "this connection has a network plugin already"));
         }
-        self.progress.lock_unpoisoned().waiting = Some((ticket, None));
-        let (progress, server) = (Arc::clone(&self.progress), tcpx.server.clone());
+        let (failure, server) = (Arc::clone(&self.failure), tcpx.server.clone());
         let channel = driver.listen(self.gpu, nonce, move |event| {
-            let answer = progress.lock_unpoisoned().record(event);
-            if let (Some((ticket, answer)), Some(server)) = (answer, server.upgrade()) {
-                server.answer(ticket, answer);
-            }
+            let answer = match event {
+                Event::Listening(handle) => Ok(handle.to_vec()),
+                Event::Failed(error) => Err(failure.get_or_init(|| Refusal::new(Code::Internal, error.0)).clone()),
+                Event::Connected { .. } | Event::Received(_) | Event::Stalled => return,
+            };
+            // The server drops this if the offer was answered already.
+            server.upgrade().into_iter().for_each(|server| server.answer(ticket, answer.clone()));
         });
         self.channel.insert(channel).connect(handle);
         Ok(None)
     }
 
-    fn start(
-        &mut self,
-        direction: Direction,
-        length: usize,
-        admit: impl FnOnce() -> Result<Admitted, Refusal>,
-    ) -> Answer {
-        let channel = self.channel.as_ref().ok_or_else(|| Refusal::new(Code::BadFrame, "no plugin was offered"))?;
-        self.progress.lock_unpoisoned().failure.clone().map_or(Ok(()), Err)?;
-        if self.unfinished[direction as usize] == UNFINISHED_MAX {
-            return Err(Refusal::new(Code::Busy, format!("{UNFINISHED_MAX} transfers are unfinished; finish some")));
-        }
-        channel.transfer(direction, Arc::new(Advertised(admit()?)), length);
-        self.unfinished[direction as usize] += 1;
-        Ok(Some(Vec::new()))
+    /// The channel, while it works. After these refusals, the caller gives it up.
+    fn channel(&self) -> Result<&Channel, Refusal> {
+        self.failure.get().cloned().map_or(Ok(()), Err)?;
+        self.channel.as_ref().ok_or_else(|| Refusal::new(Code::Internal, "no network plugin was offered"))
     }
 
-    fn finish(&mut self, direction: Direction, ticket: Ticket) -> Answer {
-        let unfinished = &mut self.unfinished[direction as usize];
-        *unfinished =
-            unfinished.checked_sub(1).ok_or_else(|| Refusal::new(Code::BadFrame, "no transfer was started"))?;
-        let mut progress = self.progress.lock_unpoisoned();
-        progress.failure.clone().map_or(Ok(()), Err)?;
-        if progress.moved[direction as usize] == 0 {
-            progress.waiting = Some((ticket, Some(direction)));
-            return Ok(None);
+    fn start(&self, is_write: bool, length: usize, admit: impl FnOnce() -> Result<Admitted, Refusal>) -> Answer {
+        let channel = self.channel()?;
+        if Arc::strong_count(&self.unfinished) > UNFINISHED_MAX {
+            let refusal = Refusal::new(Code::Internal, format!("{UNFINISHED_MAX} transfers are unfinished"));
+            return Err(self.failure.get_or_init(|| refusal).clone());
         }
-        progress.moved[direction as usize] -= 1;
-        Ok(Some(Vec::new()))
+        let (admitted, _unfinished) = (admit(), Arc::clone(&self.unfinished));
+        let answer = admitted.as_ref().map(|_| Some(Vec::new())).map_err(Refusal::clone);
+        let payload = Arc::new(Advertised { admitted: admitted.ok(), length, is_copied: false.into(), _unfinished });
+        if is_write {
+            channel.transfer(Direction::Receive, Arc::clone(&payload) as _, length);
+            channel.transfer(Direction::Send, Arc::new(Receipt(payload)), RECEIPT.len());
+        } else if answer.is_ok() {
+            channel.transfer(Direction::Send, payload, length);
+        }
+        answer
     }
 }
 
 impl SideChannel for ServedChannel {
     fn take(&mut self, message: &[u8], ticket: Ticket, admit: Admit<'_>) -> Answer {
-        let direction = |is_write| if is_write { Direction::Receive } else { Direction::Send };
         match PluginRequest::decode(message)? {
             PluginRequest::Offer { nonce, handle, piece_bytes, name } => {
                 self.accept_offer(ticket, nonce, *handle, (&name, piece_bytes as usize))
             }
             PluginRequest::Start { is_write, handle, ranges } => {
                 let length = ranges.iter().map(|range| range.length as usize).sum();
-                self.start(direction(is_write), length, || admit(is_write, handle, &ranges))
+                self.start(is_write, length, || admit(is_write, handle, &ranges))
             }
-            PluginRequest::Finish { is_write } => self.finish(direction(is_write), ticket),
+            PluginRequest::Check => self.channel().map(|_| Some(Vec::new())),
         }
     }
 
     fn is_busy(&self) -> bool {
-        self.unfinished != [0; 2] || self.progress.lock_unpoisoned().waiting.is_some()
+        Arc::strong_count(&self.unfinished) > 1
     }
 }
 
 /// The ranges of one transfer. The right to them is checked again for every piece.
-struct Advertised(Admitted);
+struct Advertised {
+    /// `None` for a refused write, whose payload is dropped.
+    admitted: Option<Admitted>,
+    length: usize,
+    is_copied: AtomicBool,
+    _unfinished: Arc<()>,
+}
 
 impl Memory for Advertised {
     fn lend(
         &self,
-        bytes: std::ops::Range<usize>,
+        bytes: Range<usize>,
         copy: &mut dyn FnMut(&[Span]) -> Result<(), PluginError>,
     ) -> Result<(), PluginError> {
-        let copied =
-            self.0.access(|spans| copy(&weft_transport::parts(spans, bytes.start, bytes.end).collect::<Spans>()));
-        copied.map_err(|refusal| PluginError(refusal.detail))?
+        if let Some(admitted) = &self.admitted {
+            let copied =
+                admitted.access(|spans| copy(&weft_transport::parts(spans, bytes.start, bytes.end).collect::<Spans>()));
+            copied.map_err(|refusal| PluginError(refusal.detail))??;
+        }
+        self.is_copied.store(bytes.end == self.length, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// Keeps its place among the payloads of reads, so that both ends know the order, and waits there for its write.
+struct Receipt(Arc<Advertised>);
+
+impl Memory for Receipt {
+    fn lend(
+        &self,
+        _: Range<usize>,
+        copy: &mut dyn FnMut(&[Span]) -> Result<(), PluginError>,
+    ) -> Result<(), PluginError> {
+        copy(&[Span::of_const(&RECEIPT)])
+    }
+
+    fn is_ready(&self) -> bool {
+        self.0.is_copied.load(Ordering::Relaxed)
     }
 }
