@@ -7,7 +7,9 @@ use std::rc::Rc;
 
 use rangemap::RangeSet;
 
+use crate::density::Density;
 use crate::history::History;
+use crate::hot_set::Returns;
 use crate::pages::Pages;
 use crate::sharing::Sharing;
 use crate::slots::{SlotId, Slots};
@@ -30,6 +32,7 @@ pub struct Block {
     pub(crate) evicted_at: Option<NonZeroU64>,
     /// Whether most of its evicted pages had not returned by then.
     pub(crate) was_sparse: bool,
+    pub(crate) returns: Returns,
     /// Shared between relatives until one changes it. The array holds the references, whoever shares it.
     slots: Option<Rc<[Option<SlotId>; 64]>>,
 }
@@ -52,7 +55,7 @@ impl Block {
 
     /// The block of a forked child.
     pub(crate) fn inherit(&self) -> Self {
-        Self { slots: self.slots.clone(), ..*self }
+        Self { slots: self.slots.clone(), returns: Returns::default(), ..*self }
     }
 
     /// Takes over the caller's reference to `slot`.
@@ -169,6 +172,7 @@ impl AddressSpace {
         change(block);
         block.shared &= block.resident;
         block.spared &= block.resident;
+        block.returns.hot &= block.resident;
         block.unevictable &= block.resident;
         self.counts.replace(counts, block.counts());
         sharing.add(Pages { block: number, bits: block.shared & !shared });
@@ -181,6 +185,20 @@ impl AddressSpace {
         if block.resident | block.stored == 0 {
             self.blocks.remove(&number);
             self.victims.forget(number);
+            if self.blocks.range(Density::zone_of(number)).next().is_none() {
+                self.history.hot_set.density.forget(number);
+            }
         }
+    }
+
+    /// The resident pages of the next block to evict, except for hot ones, with which it is queued again at `time`.
+    pub(crate) fn pop_victim(&mut self, time: u64) -> Option<Pages> {
+        let number = self.victims.pop()?;
+        let kept = self.blocks.get_mut(&number).map_or(0, |block| block.returns.keep());
+        let bits = self.block(number).resident & !kept;
+        if kept != 0 {
+            self.victims.stayed(number, time);
+        }
+        Some(Pages { block: number, bits })
     }
 }

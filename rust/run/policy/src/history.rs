@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use crate::hot_set::HotSet;
+
 /// One block in so many is always a sample. It is prime, so that samples follow no stride of the program.
 const SAMPLE_BLOCKS: u32 = 17;
 /// So many samples are watched at a time.
@@ -19,6 +21,7 @@ pub struct History {
     pub scatter: u64,
     pub new: Locality,
     pub evicted: Locality,
+    pub hot_set: HotSet,
 }
 
 /// Measures whether a process that touches one page of a block soon touches the others.

@@ -17,7 +17,9 @@
 
 mod address_space;
 mod budget;
+mod density;
 mod history;
+mod hot_set;
 mod job;
 mod pages;
 mod readahead;

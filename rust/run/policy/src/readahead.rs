@@ -9,10 +9,11 @@ use weft_paging::page_bits::bits_between;
 use weft_paging::residency::BLOCK_PAGES;
 
 use crate::address_space::{AddressSpace, Block};
+use crate::hot_set::{Pressure, Returns};
 use crate::pages::Pages;
 
 /// 64 KiB take about twice as long to fetch as one page.
-const CLUSTER_PAGES: u64 = 16;
+pub(crate) const CLUSTER_PAGES: u64 = 16;
 /// With this many resident pages in a cluster or a block, the rest of it is brought in.
 const CLUSTER_HITS: u64 = 1;
 const BLOCK_HITS: u64 = 32;
@@ -64,8 +65,8 @@ impl Plan {
 }
 
 impl AddressSpace {
-    /// Called before pages become resident, with the job's count of evicted pages and its limit.
-    pub(crate) fn note_arrival(&mut self, pages: Pages, evictions: u64, limit: u64) {
+    /// Called before pages become resident. Returns the block's new record.
+    pub(crate) fn note_arrival(&mut self, pages: Pages, now @ Pressure { evictions, limit }: Pressure) -> Returns {
         let mut history = std::mem::take(&mut self.history);
         let block = self.block(pages.block);
         if block.resident == 0 || block.evicted_at.is_some() {
@@ -86,7 +87,9 @@ impl AddressSpace {
         if block.resident == 0 && pages.count() == 1 {
             locality.watch(pages.block, history.time);
         }
+        let returns = history.hot_set.note_arrival(pages, block, now);
         self.history = history;
+        returns
     }
 
     /// Whether its working set does not fit, and readahead has not helped for a while.
@@ -100,11 +103,11 @@ impl AddressSpace {
     }
 
     /// The plan for a fault, with about `window_max` pages at most.
-    pub(crate) fn plan(&self, page: u64, window_max: u64) -> Plan {
+    pub(crate) fn plan(&self, page: u64, window_max: u64, now: Pressure) -> Plan {
         let one = Pages::one(page);
         let block = self.block(one.block);
         if block.evicted() & one.bits != 0 {
-            let window = self.window(page, window_max.min(FETCHED_PAGES_MAX), false);
+            let window = self.window(page, window_max.min(FETCHED_PAGES_MAX), false, now);
             let evicted = self.select(window, Block::evicted).map(|pages| pages.and(!self.loading(pages.block)));
             let mut wanted: Vec<_> = evicted.filter(|pages| pages.bits != 0).collect();
             wanted.sort_by_key(|pages| pages.block.abs_diff(one.block));
@@ -115,14 +118,14 @@ impl AddressSpace {
             return Plan::Zero(page..page + 1);
         };
         let used = |block: &Block| block.resident | block.stored;
-        let window = self.window(page, window_max.min(ZEROED_PAGES_MAX), true);
+        let window = self.window(page, window_max.min(ZEROED_PAGES_MAX), true, now);
         let below = self.select(window.start..page, used).last().map(|it| it.page(it.bits.ilog2() as usize) + 1);
         let above = self.select(page..window.end, used).next().map(|it| it.page(it.bits.trailing_zeros() as usize));
         Plan::Zero(below.unwrap_or(window.start).max(mapping.start)..above.unwrap_or(window.end).min(mapping.end))
     }
 
     /// The pages that are likely to be touched after this one, which `is_new` or evicted.
-    fn window(&self, page: u64, window_max: u64, is_new: bool) -> Range<u64> {
+    fn window(&self, page: u64, window_max: u64, is_new: bool, now: Pressure) -> Range<u64> {
         // The pages that a scan cannot have passed.
         let is_end =
             |number, it: &Block| if is_new { !(it.resident | it.stored) } else { it.evicted() & !self.loading(number) };
@@ -131,6 +134,11 @@ impl AddressSpace {
         let [below, above] = [false, true].map(|upwards| self.run_beside(page, upwards, RUN_PART * window_max, is_end));
         let resident = Pages::one(page).with(self.block(Pages::one(page).block).resident);
         let (run, percent) = (below.max(above), locality.percent(resident.block));
+        let (hot_set, behind) = (&self.history.hot_set, Pages::one(if below > above { page - 1 } else { page + 1 }));
+        let continues = run >= RUN_PAGES_MIN && hot_set.is_fresh(behind, self.block(behind.block), now);
+        if !is_new && !continues && hot_set.withholds(Pages::one(page), self.block(resident.block), now) {
+            return aligned(1);
+        }
         let is_trusted = is_new || !self.is_refaulting() || run >= THRASHING_RUN_PAGES;
         let is_scan = is_trusted && run >= RUN_PAGES_MIN && below.min(above) < RUN_PAGES_MIN;
         let len = if is_scan { (run / RUN_PART).min(window_max) } else { 0 };

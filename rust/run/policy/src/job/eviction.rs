@@ -30,6 +30,7 @@ impl Job {
     /// [`evicted_from`](Self::evicted_from).
     pub fn next_victim(&mut self, id: SpaceId) -> Option<Pages> {
         let has_room = self.room() >= self.budget.reserve() + BATCH_PAGES;
+        let time = self.time;
         let space = self.space_mut(id);
         loop {
             let pages = if let Some(block) = space.victims.next_to_retry() {
@@ -39,7 +40,7 @@ impl Job {
             } else if let Some(block) = space.victims.shared.pop_first() {
                 Pages { block, bits: space.block(block).shared }
             } else {
-                space.victims.pop().map(|block| Pages { block, bits: space.block(block).resident })?
+                space.pop_victim(time)?
             };
             if pages.bits != 0 {
                 return Some(pages);
@@ -99,12 +100,14 @@ impl Job {
             usize::from(was_retried && self.charged() + 2 * self.budget.reserve() > self.budget.limit);
         self.evictions += victim.with(removed).count();
         let evicted_at = NonZeroU64::new(self.evictions);
+        let space = self.space(id);
+        let returns = space.history.hot_set.note_eviction(space.block(victim.block).returns, self.evictions);
         self.update(id, victim.block, |block, slots| {
             assert_eq!(removed & !(victim.bits & block.resident), 0, "only resident victims are removed");
             block.was_sparse = block.evicted().count_ones() > block.resident.count_ones();
             victim.with(removed).indices().for_each(|index| block.set_slot(index, content[index], slots));
             block.resident &= !removed;
-            block.evicted_at = evicted_at;
+            (block.evicted_at, block.returns) = (evicted_at, returns);
             block.unevictable |= victim.bits & block.spared;
             block.spared |= victim.bits;
         });

@@ -1,6 +1,7 @@
 //! Admits faults, and keeps reads in flight from installing stale content.
 
 use super::{Job, SpaceId};
+use crate::hot_set::Pressure;
 use crate::pages::Pages;
 use crate::readahead::Plan;
 use crate::slots::SlotId;
@@ -27,7 +28,11 @@ impl Job {
     /// How to resolve a fault. Without room, that is only the page itself if it `may_overdraw`, and otherwise it must wait.
     pub fn plan(&self, id: SpaceId, page: u64, may_overdraw: bool) -> Option<Plan> {
         let window = if self.room() > 0 { self.budget.window() } else { may_overdraw.then_some(0)? };
-        Some(self.space(id).plan(page, window))
+        Some(self.space(id).plan(page, window, self.pressure()))
+    }
+
+    fn pressure(&self) -> Pressure {
+        Pressure { evictions: self.evictions, limit: self.budget.limit }
     }
 
     /// Begins to load evicted pages that are not loading yet.
@@ -62,11 +67,11 @@ impl Job {
 
     /// Records that pages were installed. If it `keeps_slots`, their next eviction needs no write unless they change.
     pub fn installed(&mut self, id: SpaceId, pages: Pages, keeps_slots: bool) {
-        let (evictions, limit) = (self.evictions, self.budget.limit);
-        self.space_mut(id).note_arrival(pages, evictions, limit);
+        let now = self.pressure();
+        let returns = self.space_mut(id).note_arrival(pages, now);
         self.adopt(id, pages, 0);
         self.update(id, pages.block, |block, slots| {
-            block.evicted_at = None;
+            (block.evicted_at, block.returns) = (None, returns);
             block.clear_slots(pages.and(if keeps_slots { 0 } else { u64::MAX }), slots);
         });
     }

@@ -57,6 +57,37 @@ fn assert_stays_local(name: &str, trace: &[u64]) {
 }
 
 #[test]
+fn contiguous_hot_set() {
+    assert_stays_local("contiguous", &with_hot_set(|number| PAGES / 2 + number));
+}
+
+#[test]
+fn hot_sets_with_a_stride() {
+    for stride in [2, 4] {
+        assert_stays_local("stride", &with_hot_set(|number| number * stride));
+    }
+}
+
+#[test]
+fn hot_records_of_several_pages() {
+    assert_stays_local("records", &with_hot_set(|number| (random(number / 6, 2) + number % 6) % PAGES));
+}
+
+#[test]
+fn hot_set_that_moves() {
+    let trace = with_hot_set(|number| number * 2).into_iter().zip(0..);
+    let moved = trace.map(|(page, step): (_, u64)| (page + step / 3_000_000 * 30_001) % PAGES);
+    assert_stays_local("moving", &moved.collect::<Vec<_>>());
+}
+
+#[test]
+fn gathers_keep_their_readahead() {
+    let page = |step| step / (4 * HOT) % 4 * HOT + random(step, 0) % HOT;
+    let (faults, pages) = compare("gathers", &(0..32 * HOT).map(page).collect::<Vec<_>>());
+    assert!(faults <= 0.15 && pages <= 1.1, "{faults} faults and {pages} pages for each miss");
+}
+
+#[test]
 fn hot_pages_at_random_places() {
     assert_stays_local("scattered", &with_hot_set(|number| random(number, 2) % PAGES));
 }

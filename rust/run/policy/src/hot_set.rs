@@ -1,0 +1,156 @@
+//! Keeps readahead and block-wise eviction from pushing out a process's hot pages.
+//!
+//! While pages return early after they made room for fetched ones, memory is *contended*: a page that is read ahead in vain
+//! displaces one that is needed. Readahead must then [earn its place](crate::density), unless it continues a scan. A page that
+//! returns early is *hot*, and outlasts the next evictions of its block.
+//!
+//! * What if the process is allocating? New pages displace old ones whatever readahead does. So each earns the *credit* for one
+//!   page of readahead without proof, which at most doubles the evictions.
+//! * What if the hot set moves? Each eviction of a block tests a quarter of its hot pages.
+
+use std::num::NonZeroU64;
+
+use crate::address_space::Block;
+use crate::density::{Density, Return, Sample};
+use crate::pages::Pages;
+use crate::readahead::CLUSTER_PAGES;
+
+/// A page returns early if less than this part of the limit was evicted after it.
+const EARLY_PART: u64 = 8;
+/// Memory is contended while this share of about the last `RETURNS` returns is early. A cold set twice the limit gives as many.
+const CONTENDED_PERCENT: u64 = 6;
+const RETURNS: u64 = 256;
+/// The fixed-point unit of that average.
+const ONE: u64 = 256;
+/// Something happens soon after another if there were fewer loads, or pages, in between than this part of the limit.
+const SOON_PART: u64 = 16;
+/// Credit is saved up to this part of the limit.
+const CREDIT_PART: u64 = 4;
+/// In a dense zone, one block in so many is still sampled, to show when that ends. It is prime, to follow no stride.
+const SAMPLE_BLOCKS: u32 = 31;
+const CLUSTERS: usize = 4;
+
+/// The job's count of evicted pages, and its limit.
+#[derive(Clone, Copy, Debug)]
+pub struct Pressure {
+    pub evictions: u64,
+    pub limit: u64,
+}
+
+/// How the pages of one block have returned.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Returns {
+    /// Resident pages that returned early, alone or in a dense zone.
+    pub hot: u64,
+    /// The pages that arrived last, and the process's count of arrived pages then.
+    latest: (u64, u64),
+    /// The job's count of evicted pages when the block last made room for fetched pages.
+    displaced_at: Option<NonZeroU64>,
+    /// The clusters that are samples, each with the process's count of loads when it began.
+    samples: [Option<(Sample, u32)>; CLUSTERS],
+    /// The cluster whose hot pages were evicted last, and whether it had any.
+    tested: (u8, bool),
+}
+
+impl Returns {
+    /// The pages that stay while the block is evicted. One cluster's hot pages are evicted each time, to see whether they still
+    /// are. If those of the last time have not returned early, the program has moved on, and none stay.
+    pub fn keep(&mut self) -> u64 {
+        let (last, had_hot) = self.tested;
+        if had_hot && self.hot & cluster_bits(last.into()) == 0 {
+            self.hot = 0;
+        }
+        let next = (last + 1) % CLUSTERS as u8;
+        self.tested = (next, self.hot & cluster_bits(next.into()) != 0);
+        self.hot & !cluster_bits(next.into())
+    }
+
+    /// What a return would be now.
+    fn kind(&self, now: Pressure) -> Return {
+        let is_early = self.displaced_at.is_some_and(|at| now.evictions - at.get() < now.limit / EARLY_PART);
+        if is_early { Return::Early } else { Return::Late }
+    }
+}
+
+/// What one process's returns show.
+#[derive(Debug, Default)]
+pub struct HotSet {
+    pub density: Density,
+    /// Whether the last pages that arrived were fetched, and not new.
+    is_fetching: bool,
+    /// How many of the last [`RETURNS`] were early, in units of [`ONE`].
+    early: u64,
+    credit: u64,
+    /// Count the pages that have arrived, and the loads that have fetched some.
+    arrivals: u64,
+    loads: u32,
+}
+
+impl HotSet {
+    fn is_contended(&self) -> bool {
+        100 * self.early >= CONTENDED_PERCENT * RETURNS * ONE
+    }
+
+    /// Whether a fault on this evicted page gets no neighbours, unless it continues a scan.
+    pub fn withholds(&self, page: Pages, block: &Block, now: Pressure) -> bool {
+        let is_sample = page.block.is_multiple_of(SAMPLE_BLOCKS) || block.returns.samples[cluster_of(page)].is_some();
+        self.is_contended()
+            && self.credit == 0
+            && (is_sample || !self.density.is_dense(page.block, block.returns.kind(now)))
+    }
+
+    /// Whether a page has just arrived, as the one behind a scan has. Random faults also land next to old runs of pages.
+    pub fn is_fresh(&self, page: Pages, block: &Block, now: Pressure) -> bool {
+        let (bits, since) = block.returns.latest;
+        bits & page.bits != 0 && self.arrivals - since < now.limit / SOON_PART
+    }
+
+    /// Called before pages become resident. Returns the block's new record.
+    pub fn note_arrival(&mut self, pages: Pages, block: &Block, now: Pressure) -> Returns {
+        self.arrivals += pages.count();
+        let mut returns = Returns { latest: (pages.bits, self.arrivals), ..block.returns };
+        self.is_fetching = block.stored & pages.bits != 0;
+        if !self.is_fetching {
+            self.credit = (self.credit + pages.count()).min(now.limit / CREDIT_PART);
+            return returns;
+        }
+        let is_early = returns.kind(now) == Return::Early;
+        if is_early && (pages.count() == 1 || self.is_contended() && self.density.is_dense(pages.block, Return::Early))
+        {
+            returns.hot |= pages.bits;
+        }
+        self.measure(pages, block, &mut returns.samples[cluster_of(pages)], now);
+        self.loads = self.loads.wrapping_add(1);
+        self.credit = self.credit.saturating_sub(pages.count() - 1);
+        self.early = self.early - self.early / RETURNS + if is_early { ONE } else { 0 };
+        returns
+    }
+
+    fn measure(&mut self, pages: Pages, block: &Block, sample: &mut Option<(Sample, u32)>, now: Pressure) {
+        let cluster = pages.with(cluster_bits(cluster_of(pages)));
+        let neighbours = cluster.and(block.evicted() & !pages.bits).count();
+        match *sample {
+            Some((sample, since)) if u64::from(self.loads.wrapping_sub(since)) < now.limit / SOON_PART => {
+                self.density.note_use(pages.block, sample, cluster.and(pages.bits).count());
+            }
+            None if pages.count() == 1 && neighbours > 0 && self.withholds(pages, block, now) => {
+                *sample = Some((self.density.withhold(pages.block, block.returns.kind(now), neighbours), self.loads));
+            }
+            _ => {}
+        }
+    }
+
+    /// Called when pages of a block are evicted, with the job's new count of evicted pages. Returns the block's new record.
+    pub fn note_eviction(&self, returns: Returns, evictions: u64) -> Returns {
+        let displaced_at = NonZeroU64::new(evictions).filter(|_| self.is_fetching);
+        Returns { displaced_at, samples: [None; CLUSTERS], ..returns }
+    }
+}
+
+fn cluster_of(page: Pages) -> usize {
+    page.bits.trailing_zeros() as usize / CLUSTER_PAGES as usize
+}
+
+fn cluster_bits(cluster: usize) -> u64 {
+    ((1 << CLUSTER_PAGES) - 1) << (cluster as u64 * CLUSTER_PAGES)
+}
