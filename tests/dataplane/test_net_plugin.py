@@ -203,6 +203,40 @@ def test_failure_of_peers_plugin_is_reported_although_ours_notices_nothing(
             assert "injected fault" in pair.trouble
 
 
+@contextmanager
+def connected_to_other_copy(
+    plugin: StrictPlugin, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[tuple[Pair, StrictPlugin]]:
+    """The owner loads a copy of the plugin, so that only its steps are armed."""
+    theirs = StrictPlugin(Path(shutil.copy(plugin.path, folder)))
+    with listen() as caller:
+        monkeypatch.setenv("WEFT_NET_PLUGIN", str(theirs.path))
+        with listen() as owner:
+            pair = Pair(owner, caller)
+            await_plugin(caller, pair.peer, pair.advert)
+            try:
+                yield pair, theirs
+            finally:
+                theirs.disarm()
+
+
+@pytest.mark.parametrize("plugin", ["direct"], indirect=True)
+def test_many_cancelled_reads_leave_plugin_usable(
+    plugin: StrictPlugin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with connected_to_other_copy(plugin, tmp_path, monkeypatch) as (pair, theirs):
+        theirs.arm(0, Action.HANG)
+        for _ in range(10):
+            reads = [pair.peer.read(pair.advert, bytearray(64 << 10)) for _ in range(32)]
+            # Its request follows theirs on the lane.
+            pair.peer.read(pair.advert, bytearray(1)).wait()
+            for read in reads:
+                read.cancel()
+        assert theirs.disarm()
+        assert not pair.trouble
+        await_plugin(pair.caller, pair.peer, pair.advert)
+
+
 def test_gpu_rings_are_freed(plugin: StrictPlugin, driver: Driver) -> None:
     def used_after(failing_step: int | None) -> int:
         with connected(plugin, gpu=0) as pair:

@@ -16,9 +16,9 @@ use weft_transport::{
 };
 use weft_wire::{Code, Header, Kind, PLUGIN_TOPIC, PluginRequest, Range, Refusal};
 
-use super::RECEIPT;
 use super::health::Health;
 use super::loan::{Loan, Receipt};
+use super::{CARRIED_MAX, RECEIPT};
 
 /// Smaller payloads of host memory stay on TCP, where they pass through fewer threads. An estimate: no network card was
 /// measured.
@@ -100,6 +100,11 @@ impl PluginLane {
         }
     }
 
+    /// Whether the plugin can carry another request with this handle.
+    fn can_carry(&self, handle: u64) -> bool {
+        self.reach != Reach::Nothing && self.carried.len() < CARRIED_MAX && !self.tcp_only.contains(&handle)
+    }
+
     /// The direction and memory of a request that the plugin should carry.
     fn loan_for(&self, submission: &Submission) -> Option<Loan> {
         let (direction, spans) = match (submission.header.kind, &submission.payload) {
@@ -107,9 +112,8 @@ impl PluginLane {
             (Kind::Write, Payload::Spans(spans)) => (Direction::Send, spans),
             _ => return None,
         };
-        let can = self.reach != Reach::Nothing && !self.tcp_only.contains(&submission.header.handle);
         let should = submission.header.length >= PLUGIN_BYTES_MIN || weft_cuda::holds_any(spans);
-        (can && should).then(|| Loan::new(direction, spans.clone()))
+        (should && self.can_carry(submission.header.handle)).then(|| Loan::new(direction, spans.clone()))
     }
 
     fn take_event(&mut self, event: Event, finished: &mut Vec<Finished>) -> Result<(), TransportError> {
@@ -292,7 +296,7 @@ impl Driven for PluginLane {
     }
 
     fn takes_gpu_memory(&self, handle: u64) -> bool {
-        self.reach == Reach::Gpu && !self.tcp_only.contains(&handle)
+        self.reach == Reach::Gpu && self.can_carry(handle)
     }
 
     fn transport(&self) -> &'static str {

@@ -32,6 +32,9 @@ pub(crate) use serving::ServedChannel;
 /// The payload by which an owner confirms that a write has arrived in full.
 const RECEIPT: [u8; 16] = *b"write is applied";
 
+/// Most requests of a lane that the plugin carries: twice its window, because forgotten ones stay until they are answered.
+const CARRIED_MAX: usize = 128;
+
 /// An endpoint's plugin, or why it has none.
 pub(crate) struct Tcpx {
     driver: Result<Driver, String>,

@@ -9,10 +9,10 @@ use weft_sys::memory::{Span, Spans};
 use weft_transport::{Admit, Admitted, SideChannel, Ticket};
 use weft_wire::{Code, PluginRequest, Refusal};
 
-use super::{NOT_SELECTED, RECEIPT, Tcpx};
+use super::{CARRIED_MAX, NOT_SELECTED, RECEIPT, Tcpx};
 
-/// Most transfers whose payload or receipt is not sent yet: four times a lane's window.
-const UNFINISHED_MAX: usize = 256;
+/// Most transfers whose payload or receipt is not sent yet. A send may complete here later than at the caller.
+const UNFINISHED_MAX: usize = 2 * CARRIED_MAX;
 
 type Answer = Result<Option<Vec<u8>>, Refusal>;
 
