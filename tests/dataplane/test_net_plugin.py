@@ -237,6 +237,33 @@ def test_many_cancelled_reads_leave_plugin_usable(
         await_plugin(pair.caller, pair.peer, pair.advert)
 
 
+@pytest.mark.parametrize("plugin", ["direct"], indirect=True)
+@pytest.mark.parametrize("ending", ["cancel", "deregister"])
+def test_write_that_ends_midway_leaves_plugin_usable(
+    plugin: StrictPlugin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    with connected_to_other_copy(plugin, tmp_path, monkeypatch) as (pair, theirs):
+        target = bytearray(64 << 10)
+        with pair.owner.register(target) as registration:
+            advert, tests = registration.advertise(), plugin.tests
+            theirs.arm(0, Action.HANG)
+            write = pair.peer.write(advert, NEW[: len(target)])
+            until(lambda: theirs.has_fired and plugin.tests > tests, "the payload is sent, and not received")
+            if ending == "cancel":
+                write.cancel()
+                until(write.poll, "the write has ended")
+                pair.peer.write_now(advert, bytes(1))
+            else:
+                registration.release()
+            theirs.disarm()
+            with pytest.raises(Cancelled if ending == "cancel" else ExtentLost):
+                write.wait()
+            before = plugin_bytes(pair.caller)
+            pair.start("read").wait()
+            pair.check("read")
+            assert (any(target), pair.trouble, plugin_bytes(pair.caller) - before) == (False, "", SIZE)
+
+
 def test_gpu_rings_are_freed(plugin: StrictPlugin, driver: Driver) -> None:
     def used_after(failing_step: int | None) -> int:
         with connected(plugin, gpu=0) as pair:

@@ -157,7 +157,7 @@ impl PluginLane {
         };
         request.refusal = refusal;
         let (memory, length): (Arc<dyn Memory>, _) = match request.loan.direction {
-            Direction::Send => (Arc::new(Receipt), RECEIPT.len()),
+            Direction::Send => (Arc::new(Receipt(Arc::clone(&request.loan))), RECEIPT.len()),
             Direction::Receive if request.refusal.is_none() => (Arc::clone(&request.loan) as _, request.loan.length),
             Direction::Receive => {
                 self.finish(id, finished);
@@ -178,6 +178,10 @@ impl PluginLane {
         let Carried { submission, loan, refusal } = self.carried.remove(&id).expect("it is finished once");
         let Some(spans) = loan.recall() else { return };
         let outcome = match refusal {
+            // When the driver repeats the request, the owner accepts it or says why not.
+            None if loan.is_revoked() => {
+                Outcome::Refused(Refusal::new(Code::Busy, "the right to write ended during the write; write again"))
+            }
             None => {
                 self.health.succeed();
                 self.delivered.insert(id);

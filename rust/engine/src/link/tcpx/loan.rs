@@ -1,14 +1,14 @@
 //! The caller's memory, as the plugin's thread sees it.
 
 use std::ops::Range;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use weft_net_plugin::{Direction, Memory, PluginError};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Span, Spans};
 
-use super::RECEIPT;
+use super::{RECEIPT, RECEIPT_REVOKED};
 
 /// The memory of a request, until the request is finished or forgotten.
 pub struct Loan {
@@ -16,12 +16,13 @@ pub struct Loan {
     pub length: usize,
     spans: Mutex<Option<Spans>>,
     is_copied: AtomicBool,
+    is_revoked: AtomicBool,
 }
 
 impl Loan {
     pub fn new(direction: Direction, spans: Spans) -> Self {
         let length = spans.iter().map(|span| span.len()).sum();
-        Self { direction, length, spans: Mutex::new(Some(spans)), is_copied: false.into() }
+        Self { direction, length, spans: Mutex::new(Some(spans)), is_copied: false.into(), is_revoked: false.into() }
     }
 
     /// Waits for a copy in progress. Afterwards the plugin's thread does not access the memory, which the first call
@@ -33,6 +34,11 @@ impl Loan {
     /// Whether its last piece was copied. After a recall, this no longer changes.
     pub fn is_copied(&self) -> bool {
         self.is_copied.load(Ordering::Relaxed)
+    }
+
+    /// Whether the receipt of a write says that the owner has dropped a part of it.
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Relaxed)
     }
 }
 
@@ -55,7 +61,7 @@ impl Memory for Loan {
 }
 
 /// Receives the confirmation of a write.
-pub struct Receipt;
+pub struct Receipt(pub Arc<Loan>);
 
 impl Memory for Receipt {
     fn lend(
@@ -65,7 +71,11 @@ impl Memory for Receipt {
     ) -> Result<(), PluginError> {
         let mut bytes = [0; RECEIPT.len()];
         copy(&[Span::of(&mut bytes)])?;
-        let damaged = || PluginError("the network plugin delivered a damaged receipt".to_owned());
-        if bytes == RECEIPT { Ok(()) } else { Err(damaged()) }
+        match bytes {
+            RECEIPT => {}
+            RECEIPT_REVOKED => self.0.is_revoked.store(true, Ordering::Relaxed),
+            _ => return Err(PluginError("the network plugin delivered a damaged receipt".to_owned())),
+        }
+        Ok(())
     }
 }

@@ -31,6 +31,8 @@ pub(crate) use serving::ServedChannel;
 
 /// The payload by which an owner confirms that a write has arrived in full.
 const RECEIPT: [u8; 16] = *b"write is applied";
+/// Replaces it if the right to write ended meanwhile, and the owner has dropped the rest of the payload.
+const RECEIPT_REVOKED: [u8; RECEIPT.len()] = *b"write is revoked";
 
 /// Most requests of a lane that the plugin carries: twice its window, because forgotten ones stay until they are answered.
 const CARRIED_MAX: usize = 128;

@@ -9,7 +9,7 @@ use weft_sys::memory::{Span, Spans};
 use weft_transport::{Admit, Admitted, SideChannel, Ticket};
 use weft_wire::{Code, PluginRequest, Refusal};
 
-use super::{CARRIED_MAX, NOT_SELECTED, RECEIPT, Tcpx};
+use super::{CARRIED_MAX, NOT_SELECTED, RECEIPT, RECEIPT_REVOKED, Tcpx};
 
 /// Most transfers whose payload or receipt is not sent yet. A send may complete here later than at the caller.
 const UNFINISHED_MAX: usize = 2 * CARRIED_MAX;
@@ -72,7 +72,14 @@ impl ServedChannel {
         }
         let (admitted, _unfinished) = (admit(), Arc::clone(&self.unfinished));
         let answer = admitted.as_ref().map(|_| Some(Vec::new())).map_err(Refusal::clone);
-        let payload = Arc::new(Advertised { admitted: admitted.ok(), length, is_copied: false.into(), _unfinished });
+        let payload = Arc::new(Advertised {
+            admitted: admitted.ok(),
+            is_write,
+            length,
+            is_copied: false.into(),
+            is_revoked: false.into(),
+            _unfinished,
+        });
         if is_write {
             channel.transfer(Direction::Receive, Arc::clone(&payload) as _, length);
             channel.transfer(Direction::Send, Arc::new(Receipt(payload)), RECEIPT.len());
@@ -106,8 +113,11 @@ impl SideChannel for ServedChannel {
 struct Advertised {
     /// `None` for a refused write, whose payload is dropped.
     admitted: Option<Admitted>,
+    is_write: bool,
     length: usize,
     is_copied: AtomicBool,
+    /// Whether a piece of an accepted write was dropped.
+    is_revoked: AtomicBool,
     _unfinished: Arc<()>,
 }
 
@@ -120,7 +130,12 @@ impl Memory for Advertised {
         if let Some(admitted) = &self.admitted {
             let copied =
                 admitted.access(|spans| copy(&weft_transport::parts(spans, bytes.start, bytes.end).collect::<Spans>()));
-            copied.map_err(|refusal| PluginError(refusal.detail))??;
+            match copied {
+                Ok(copied) => copied?,
+                Err(_) if self.is_write => self.is_revoked.store(true, Ordering::Relaxed),
+                // A read has no receipt, so only the end of the channel can stop it.
+                Err(refusal) => return Err(PluginError(refusal.detail)),
+            }
         }
         self.is_copied.store(bytes.end == self.length, Ordering::Relaxed);
         Ok(())
@@ -136,7 +151,7 @@ impl Memory for Receipt {
         _: Range<usize>,
         copy: &mut dyn FnMut(&[Span]) -> Result<(), PluginError>,
     ) -> Result<(), PluginError> {
-        copy(&[Span::of_const(&RECEIPT)])
+        copy(&[Span::of_const(if self.0.is_revoked.load(Ordering::Relaxed) { &RECEIPT_REVOKED } else { &RECEIPT })])
     }
 
     fn is_ready(&self) -> bool {
