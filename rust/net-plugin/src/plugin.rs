@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use weft_cuda::Gpu;
+use weft_sys::fork::Process;
 use weft_sys::lock::MutexExt;
 
 use crate::PluginError;
@@ -18,8 +19,15 @@ const DEVICE_VARIABLE: &str = "WEFT_NET_PLUGIN_DEVICE";
 const UCCL_VARIABLE: &str = "UCCL_TCPX_PLUGIN_PATH";
 const UCCL_DEFAULT: &str = "/usr/local/tcpx/lib64/libnccl-net-tcpx.so";
 
-/// The result of `init` by the address of the table, because a plugin may be initialized only once.
-static INITIALIZED: Mutex<Vec<(usize, Result<(), PluginError>)>> = Mutex::new(Vec::new());
+/// Every call of `init`, because a plugin may be initialized only once.
+static INITIALIZED: Mutex<Vec<Initialization>> = Mutex::new(Vec::new());
+
+struct Initialization {
+    /// The address of the table.
+    key: usize,
+    process: Process,
+    result: Result<(), PluginError>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
@@ -52,7 +60,7 @@ impl Plugin {
     /// Loads the plugin that the environment names, or the one at UCCL's default path.
     ///
     /// # Errors
-    /// There is none, it has another ABI version, or it finds no usable device.
+    /// There is none, it has another ABI version, it finds no usable device, or a parent process has initialized it.
     pub fn load() -> Result<Self, PluginError> {
         let named = variable(LIBRARY_VARIABLE);
         let is_named = named.is_some();
@@ -126,8 +134,13 @@ fn open(library: &str) -> Result<(&'static Table, Version), PluginError> {
 fn initialize(table: &'static Table) -> Result<(), PluginError> {
     let key = std::ptr::from_ref(table) as usize;
     let mut initialized = INITIALIZED.lock_unpoisoned();
-    if let Some((_, result)) = initialized.iter().find(|(known, _)| *known == key) {
-        return result.clone();
+    if let Some(earlier) = initialized.iter().find(|earlier| earlier.key == key) {
+        if earlier.result.is_ok() && !earlier.process.is_this() {
+            // aws-ofi-nccl would use the sockets of the parent, and break its connections.
+            let cause = "the parent of this process initialized the network plugin before it forked";
+            return Err(PluginError(format!("{cause}; fork before the first endpoint, or use the start method spawn")));
+        }
+        return earlier.result.clone();
     }
     // Google's plugin hangs without this variable, and has no other way to be configured. The value is UCCL's.
     // SAFETY: both are C strings. As with any `setenv`, no other thread may read the environment meanwhile; a program
@@ -135,7 +148,7 @@ fn initialize(table: &'static Table) -> Result<(), PluginError> {
     unsafe { libc::setenv(c"NCCL_DYNAMIC_CHUNK_SIZE".as_ptr(), c"524288".as_ptr(), 0) };
     // SAFETY: this is the first call, and the logger has NCCL's signature.
     let result = check(unsafe { (table.init)(abi::weft_plugin_log) }, "init");
-    initialized.push((key, result.clone()));
+    initialized.push(Initialization { key, process: Process::this(), result: result.clone() });
     result
 }
 

@@ -3,7 +3,9 @@
 import mmap
 import os
 import re
+import shutil
 import sys
+import tempfile
 from pathlib import Path
 
 from harness.net_plugins.strict import Action, StrictPlugin
@@ -51,11 +53,15 @@ def main() -> None:
     fail_often(plugin)
     if child := os.fork():
         sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    with Endpoint.listen(secret=b"tests", transport="tcpx") as endpoint:
+        assert "before it forked" in str(endpoint.status().plugin_trouble), endpoint.status()
     # These take the addresses of the parent's rings.
     mappings = [mmap.mmap(-1, RING_BYTES) for _ in range(4 * RETIRED_MAX)]
     for mapping in mappings:
         mapping[0] = 7
-    fail_often(plugin)
+    with tempfile.TemporaryDirectory() as folder:
+        os.environ["WEFT_NET_PLUGIN"] = copy = str(shutil.copy(plugin.path, folder))
+        fail_often(StrictPlugin(Path(copy)))
     assert all(mapping[0] == 7 for mapping in mappings)
 
 

@@ -163,5 +163,5 @@ def test_caller_is_killed_or_stopped_at_any_step(plugin: StrictPlugin, victim: V
 
 @pytest.mark.parametrize("plugin", ["direct"], indirect=True)
 @pytest.mark.usefixtures("plugin")
-def test_failures_keep_few_rings_and_a_forked_child_frees_none_of_its_parents() -> None:
+def test_failures_keep_few_rings_and_a_forked_child_leaves_its_parents_plugin_alone() -> None:
     subprocess.run([sys.executable, "-m", "tests.process.programs.plugin_rings"], cwd=ROOT, check=True, timeout=120)
