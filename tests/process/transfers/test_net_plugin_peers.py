@@ -42,7 +42,8 @@ def test_validation_steps_of_tcpx_document(request: pytest.FixtureRequest, tmp_p
     compiler += [str(PROGRAMS / "tcpx_validation.cc"), "-L.", "-luccl_engine", "-ldl", "-o", "validation"]
     for command in (make, compiler):
         subprocess.run(command, cwd=tmp_path, check=True, timeout=120)
-    settings = {"WEFT_SECRET": "tests", "WEFT_HOST": "127.0.0.1", "WEFT_TRANSPORT": "tcpx", "LD_LIBRARY_PATH": "."}
+    settings = {"WEFT_SECRET": "tests", "WEFT_HOST": "127.0.0.1", "WEFT_TRANSPORT": "tcpx"}
+    settings["LD_LIBRARY_PATH"] = f".:{os.environ.get('LD_LIBRARY_PATH', '.')}"
     command = ["./validation", *([os.environ[VARIABLE]] if memory == "gpu" else [])]
     done = subprocess.run(
         command, cwd=tmp_path, env=os.environ | settings, check=True, timeout=150, stdout=subprocess.PIPE, text=True
