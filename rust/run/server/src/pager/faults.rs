@@ -122,8 +122,7 @@ impl Pager {
     fn serve(&mut self, fault: Fault, plan: Plan) {
         let (Fault { space: id, page, .. }, one) = (fault, Pages::one(fault.page));
         self.process(id).overdraft = self.processes[&id].overdraft.saturating_sub(1);
-        // During a scan, the thread and the pager work in parallel.
-        self.follower.served(if plan.is_small() { fault.thread } else { 0 });
+        self.waiting.served(fault.thread, &plan);
         if self.job.space(id).is_thrashing() {
             self.storage.note_thrashing(fault.since);
         }

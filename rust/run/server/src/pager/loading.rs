@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use weft_page_io::FetchError;
+use weft_page_io::{FetchError, Reactor};
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::runs_of;
 use weft_run_policy::{Block, Event, Location, Pages, SpaceId};
@@ -17,6 +17,7 @@ use weft_sys::uffd::{Halt, Why};
 use super::Pager;
 use super::installing::{Install, Origin};
 use crate::process::Task;
+use crate::storage::Storage;
 use crate::storage::reader::{Purpose, Read};
 use crate::storage::reads::Reads;
 use crate::supervisor::Said;
@@ -40,6 +41,13 @@ impl Loads {
     pub fn new(reads: Reads) -> Self {
         let block = vec![0; BLOCK_BYTES];
         Self { reads, arrived: Vec::new(), block, repacked: (SpaceId(0), 0), losses: BTreeSet::new() }
+    }
+
+    /// Sends and receives. Returns whether a read has ended.
+    pub fn receive(&mut self, reactor: &mut Reactor, storage: &mut Storage) -> bool {
+        let (ended, count) = (self.reads.advance(reactor, storage), self.arrived.len());
+        self.arrived.extend(ended.into_iter().map(|read| (read, reactor.now())));
+        self.arrived.len() > count
     }
 }
 
@@ -107,8 +115,7 @@ impl Pager {
 
     pub(super) fn advance_loads(&mut self) {
         self.repack();
-        let (ended, now) = (self.loads.reads.advance(&mut self.reactor, &mut self.storage), self.reactor.now());
-        self.loads.arrived.extend(ended.into_iter().map(|read| (read, now)));
+        self.loads.receive(&mut self.reactor, &mut self.storage);
         self.install_in_shards(|pager| {
             pager.loads.arrived.iter().flat_map(|(read, _)| pager.installs_of(read)).collect()
         });
@@ -120,7 +127,7 @@ impl Pager {
             let is_waited_for = read.purpose == Purpose::Repack || !self.faults.is_empty();
             self.job.end_load(self.loads.reads.finish(read));
             if is_waited_for || self.processes.values().any(|process| process.task.is_some()) {
-                self.reactor.wake_at(now);
+                self.reactor.wake_at(self.reactor.now());
             }
         }
     }

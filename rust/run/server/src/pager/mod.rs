@@ -11,6 +11,7 @@ mod monitor;
 mod read_only;
 mod requests;
 mod storing;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::net::{SocketAddrUnix, getsockname};
-use weft_page_io::{CpuFollower, Dialing, IoOptions, Reactor};
+use weft_page_io::{Dialing, IoOptions, Reactor};
 use weft_page_removal::EvictionMethod;
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Job, SpaceId, ZEROED_PAGES_MAX};
@@ -72,7 +73,7 @@ struct Pager {
     faults: faults::Faults,
     /// Never written, so it takes no memory.
     zeros: Mapping,
-    follower: CpuFollower,
+    waiting: waiting::Waiting,
     shards: ForkJoin,
     /// One for each position in a batch.
     compressors: [BlockCompressor; ROUND_BLOCKS],
@@ -98,7 +99,7 @@ pub fn serve(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> i
     let _ = rustix::thread::set_name(c"weft-pager");
     let mut pager = Pager::new(listeners, control, settings)?;
     loop {
-        pager.reactor.wait_or_receive(None, None)?;
+        pager.wait()?;
         if pager.supervisor.connection.is_ready(&pager.reactor) {
             match pager.supervisor.hear()? {
                 Some(Heard::Local { size_bytes }) => pager.job.budget.limit = size_bytes / PAGE_BYTES,
@@ -135,7 +136,7 @@ impl Pager {
             processes: BTreeMap::new(),
             newcomers: Vec::new(),
             faults: faults::Faults::default(),
-            follower: CpuFollower::new(cpu::Cpus::allowed().ok()),
+            waiting: waiting::Waiting::new(&options),
             zeros: Mapping::anonymous((2 * ZEROED_PAGES_MAX * PAGE_BYTES) as usize, false)?,
             shards,
             compressors: Default::default(),

@@ -106,7 +106,7 @@ impl Pager {
     }
 
     fn maintain(&mut self) {
-        self.follower.end();
+        self.waiting.follower.end();
         self.processes.values_mut().for_each(|process| process.uffd.set_paused(false));
         for id in self.ids(|process| process.task.is_none()) {
             if self.job.retry_unevictable(id) || self.has_oversized_batch(id) {
