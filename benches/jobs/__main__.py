@@ -10,6 +10,7 @@ import shutil
 from dataclasses import asdict
 from pathlib import Path
 
+from benches.jobs import faults
 from benches.jobs.catalogue import JOBS, OTHER_JOBS, SMALL_JOBS
 from benches.jobs.costs import cost_lines
 from benches.jobs.measurement import Plan, measure_all
@@ -51,7 +52,10 @@ def main() -> None:
     if not any(result.mode != "ordinary" for result in results):
         raise SystemExit("nothing could be compared")
     print(*mean_lines(results), "", *cost_lines(results), "", sep="\n")
-    missed = [f"{one.job}, {one.mode}, {one.percent}%" for one in results if one.is_missed]
+    if comparisons := faults.compared_with_swap(results):
+        print(faults.HEADING, *(one.line() for one in comparisons), "", sep="\n")
+    failed = [one for one in results if one.is_missed] + [one.result for one in comparisons if one.is_missed]
+    missed = [f"{one.job}, {one.mode}, {one.percent}%" for one in failed]
     rows = [asdict(one) | {"ratio": one.ratio, "remarks": one.remarks} for one in results]
     end_run("jobs.json", {"machine": machine, "scale": options.scale, "rows": rows}, missed)
 

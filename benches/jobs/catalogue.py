@@ -10,7 +10,11 @@ THREADS = "8"
 THREAD_SETTINGS = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), THREADS)
 ANALYTICS = ("lightgbm", "sklearn", "duckdb", "pandas", "polars")
 """The jobs whose geometric mean is reported."""
-JOBS = (*ANALYTICS, "faiss", "minimap2", "fill-scan")
+HOT_SET_JOBS = ("sqlite3", "hash-join")
+"""Under `weft run`, these may take at most twice the faults of kernel swap."""
+FITTING_JOBS = ("processes", "files")
+"""These get far more memory than they need, so their ratio is the cost of `weft run` without paging."""
+JOBS = (*ANALYTICS, "faiss", "minimap2", "fill-scan", *HOT_SET_JOBS, *FITTING_JOBS)
 OTHER_JOBS = ("mclapply", "samtools", "ipykernel")
 """These run only if they are selected."""
 SMALL_JOBS = ("sort", "tables", "objects", "redis", "frames", "hashes", "noise", "walk")
@@ -26,9 +30,16 @@ def prepare(job: str, folder: Path, python: str, scale: float) -> list[str]:
     """Create in `folder` what a job needs, and return its command. Raises Unavailable."""
     if job in SMALL_JOBS:
         return _prepare_small(job, folder, python, scale)
-    if job == "fill-scan":
-        _step(folder, "cc", "-O2", "-Wall", "-Werror", str(_SOURCES / "fill_scan.c"), "-o", "fill_scan")
-        return ["./fill_scan", str(scale)]
+    if job in ("fill-scan", "hash-join"):
+        _step(folder, "cc", "-O2", "-Wall", "-Werror", str(_SOURCES / f"{job.replace('-', '_')}.c"), "-o", job)
+        return [f"./{job}", str(scale)]
+    if job == "processes":
+        return ["sh", "-c", f"for i in $(seq {round(10_000 * scale)}); do /bin/true; done"]
+    if job == "files":
+        for number in range(round(30_000 * scale)):
+            (parent := folder / "tree" / str(number // 500)).mkdir(parents=True, exist_ok=True)
+            (parent / str(number)).write_bytes(bytes(3_000))
+        return [python, str(_SOURCES / "small_files.py")]
     if job == "mclapply":
         _step(folder, "Rscript", "--version")
         return ["Rscript", str(_SOURCES / "mclapply.R"), str(scale)]

@@ -12,7 +12,7 @@ from benches.jobs.sampled_run import Outcome
 from benches.rounds import paired
 
 # The words that follow each count in the output of `weft run -v`.
-_COUNTS = {
+COUNTS = {
     "faults": "faults took",
     "installs": "install calls",
     "new": "new pages",
@@ -21,7 +21,7 @@ _COUNTS = {
 }
 _HEADING = (
     f"{'':<35}{'CPU seconds':-^27}{'thousands':-^45}{'of baseline':-^27}\n{'job':<11}{'mode':<18}{'local':>6}"
-    + "".join(f"{name:>9}" for name in ("ordinary", "job", "lenders", *_COUNTS, "time", "job CPU", "overhead"))
+    + "".join(f"{name:>9}" for name in ("ordinary", "job", "lenders", *COUNTS, "time", "job CPU", "overhead"))
 )
 
 
@@ -42,7 +42,7 @@ def cost_lines(results: Sequence[Result]) -> list[str]:
 
 def _line(result: Result) -> str:
     seconds = [_cpu_s(result.ordinary), _cpu_s(result.runs), [run.lenders_cpu_s for run in result.runs]]
-    counts = [[_count(run, words) / 1000 for run in result.runs] for words in _COUNTS.values()]
+    counts = [[count(run, words) / 1000 for run in result.runs] for words in COUNTS.values()]
     cells = [f"{statistics.median(column):>9.1f}" for column in seconds + counts]
     if _has_baseline(result):
         times = ([run.seconds for run in runs] for runs in (result.runs, result.baseline))
@@ -61,7 +61,7 @@ def _cpu_s(runs: Sequence[Outcome]) -> list[float]:
     return [run.cpu_s for run in runs]
 
 
-def _count(run: Outcome, words: str) -> int:
+def count(run: Outcome, words: str) -> int:
     """0 if nothing was evicted."""
     found = re.search(rf"([\d,]+) {words}", run.messages)
     return int(found[1].replace(",", "")) if found else 0

@@ -3,6 +3,7 @@
 import hashlib
 import os
 import re
+import resource
 import select
 import signal
 import subprocess
@@ -43,6 +44,9 @@ class Outcome:
     cpu_s: float = 0.0
     """Of the job and its supervisor."""
     lenders_cpu_s: float = 0.0
+    major_faults: int = 0
+    swapped_in_pages: int = 0
+    """Of the whole machine."""
 
 
 def timed(command: Sequence[str]) -> list[str]:
@@ -58,6 +62,7 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
             (group / "cgroup.procs").write_text(str(os.getpid()))
 
     children_s, lenders_s = _children_cpu_s(), _lenders_cpu_s()
+    major_faults, swapped_in_pages = _major_faults(), _swapped_in_pages()
     with (folder / "output").open("wb") as output, (folder / "messages").open("wb") as messages:
         began_s, peak_bytes, has_exited = time.monotonic(), 0, False
         process = subprocess.Popen(
@@ -93,7 +98,19 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
         messages=said[-4000:],
         cpu_s=_children_cpu_s() - children_s,
         lenders_cpu_s=_lenders_cpu_s() - lenders_s,
+        major_faults=_major_faults() - major_faults,
+        swapped_in_pages=_swapped_in_pages() - swapped_in_pages,
     )
+
+
+def _major_faults() -> int:
+    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_majflt
+
+
+def _swapped_in_pages() -> int:
+    """From a device or from zswap."""
+    counts = dict(line.split() for line in Path("/proc/vmstat").read_text().splitlines())
+    return int(counts.get("pswpin", 0)) + int(counts.get("zswpin", 0))
 
 
 def _children_cpu_s() -> float:
