@@ -99,6 +99,11 @@ impl HotSet {
             && (is_sample || !self.density.is_dense(page.block, block.returns.kind(now)))
     }
 
+    /// Whether a block is returning early into a zone where most pages do.
+    pub fn is_hot(&self, number: u32, block: &Block, now: Pressure) -> bool {
+        self.is_contended() && block.returns.kind(now) == Return::Early && self.density.is_dense(number, Return::Early)
+    }
+
     /// Whether a page has just arrived, as the one behind a scan has. Random faults also land next to old runs of pages.
     pub fn is_fresh(&self, page: Pages, block: &Block, now: Pressure) -> bool {
         let (bits, since) = block.returns.latest;
@@ -115,8 +120,7 @@ impl HotSet {
             return returns;
         }
         let is_early = returns.kind(now) == Return::Early;
-        if is_early && (pages.count() == 1 || self.is_contended() && self.density.is_dense(pages.block, Return::Early))
-        {
+        if is_early && pages.count() == 1 || self.is_hot(pages.block, block, now) {
             returns.hot |= pages.bits;
         }
         self.measure(pages, block, &mut returns.samples[cluster_of(pages)], now);

@@ -147,6 +147,7 @@ impl AddressSpace {
             () if percent >= BLOCK_PERCENT || len >= BLOCK_PAGES => BLOCK_PAGES,
             () if is_trusted && resident.count() >= BLOCK_HITS => BLOCK_PAGES,
             () if percent >= CLUSTER_PERCENT || is_scan => CLUSTER_PAGES,
+            () if !is_new && hot_set.is_hot(resident.block, self.block(resident.block), now) => CLUSTER_PAGES,
             () if is_trusted && resident.within(&aligned(CLUSTER_PAGES)).count() >= CLUSTER_HITS => CLUSTER_PAGES,
             () => 1,
         };
