@@ -10,7 +10,7 @@ THREADS = "8"
 THREAD_SETTINGS = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), THREADS)
 ANALYTICS = ("lightgbm", "sklearn", "duckdb", "pandas", "polars")
 """The jobs whose geometric mean is reported."""
-HOT_SET_JOBS = ("sqlite3", "hash-join")
+HOT_SET_JOBS = ("sqlite3", "hash-join", "hot-runs", "hot-drift")
 """Under `weft run`, these may take at most twice the faults of kernel swap."""
 FITTING_JOBS = ("processes", "files")
 """These get far more memory than they need, so their ratio is the cost of `weft run` without paging."""
@@ -33,6 +33,9 @@ def prepare(job: str, folder: Path, python: str, scale: float) -> list[str]:
     if job in ("fill-scan", "hash-join"):
         _step(folder, "cc", "-O2", "-Wall", "-Werror", str(_SOURCES / f"{job.replace('-', '_')}.c"), "-o", job)
         return [f"./{job}", str(scale)]
+    if job in ("hot-runs", "hot-drift"):
+        _step(folder, "cc", "-O2", "-Wall", "-Werror", str(_SOURCES / "hot_shapes.c"), "-o", "hot_shapes")
+        return ["./hot_shapes", job.removeprefix("hot-"), str(scale)]
     if job == "processes":
         return ["sh", "-c", f"for i in $(seq {round(10_000 * scale)}); do /bin/true; done"]
     if job == "files":
