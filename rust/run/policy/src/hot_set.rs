@@ -87,21 +87,20 @@ pub struct HotSet {
 }
 
 impl HotSet {
-    fn is_contended(&self) -> bool {
-        100 * self.early >= CONTENDED_PERCENT * RETURNS * ONE
+    /// Whether memory is contended, and the credit is spent.
+    fn is_tight(&self) -> bool {
+        100 * self.early >= CONTENDED_PERCENT * RETURNS * ONE && self.credit == 0
     }
 
     /// Whether a fault on this evicted page gets no neighbours, unless it continues a scan.
     pub fn withholds(&self, page: Pages, block: &Block, now: Pressure) -> bool {
         let is_sample = page.block.is_multiple_of(SAMPLE_BLOCKS) || block.returns.samples[cluster_of(page)].is_some();
-        self.is_contended()
-            && self.credit == 0
-            && (is_sample || !self.density.is_dense(page.block, block.returns.kind(now)))
+        self.is_tight() && (is_sample || !self.density.is_dense(page.block, block.returns.kind(now)))
     }
 
     /// Whether a block is returning early into a zone where most pages do.
     pub fn is_hot(&self, number: u32, block: &Block, now: Pressure) -> bool {
-        self.is_contended() && block.returns.kind(now) == Return::Early && self.density.is_dense(number, Return::Early)
+        self.is_tight() && block.returns.kind(now) == Return::Early && self.density.is_dense(number, Return::Early)
     }
 
     /// Whether a page has just arrived, as the one behind a scan has. Random faults also land next to old runs of pages.
@@ -110,8 +109,8 @@ impl HotSet {
         bits & page.bits != 0 && self.arrivals - since < now.limit / SOON_PART
     }
 
-    /// Called before pages become resident. Returns the block's new record.
-    pub fn note_arrival(&mut self, pages: Pages, block: &Block, now: Pressure) -> Returns {
+    /// Called before pages become resident. Those of a scan cost no credit. Returns the block's new record.
+    pub fn note_arrival(&mut self, pages: Pages, block: &Block, is_scan: bool, now: Pressure) -> Returns {
         self.arrivals += pages.count();
         let mut returns = Returns { latest: (pages.bits, self.arrivals), ..block.returns };
         self.is_fetching = block.stored & pages.bits != 0;
@@ -120,12 +119,12 @@ impl HotSet {
             return returns;
         }
         let is_early = returns.kind(now) == Return::Early;
-        if is_early && pages.count() == 1 || self.is_hot(pages.block, block, now) {
+        if is_early && pages.count() == 1 && self.is_tight() || self.is_hot(pages.block, block, now) {
             returns.hot |= pages.bits;
         }
         self.measure(pages, block, &mut returns.samples[cluster_of(pages)], now);
         self.loads = self.loads.wrapping_add(1);
-        self.credit = self.credit.saturating_sub(pages.count() - 1);
+        self.credit = self.credit.saturating_sub(if is_scan { 0 } else { pages.count() - 1 });
         self.early = self.early - self.early / RETURNS + if is_early { ONE } else { 0 };
         returns
     }

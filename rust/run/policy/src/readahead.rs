@@ -87,7 +87,10 @@ impl AddressSpace {
         if block.resident == 0 && pages.count() == 1 {
             locality.watch(pages.block, history.time);
         }
-        let returns = history.hot_set.note_arrival(pages, block, now);
+        let beside = [pages.page(0).saturating_sub(1), pages.page(BLOCK_PAGES as usize)].map(Pages::one);
+        let is_fresh = |page: &Pages| history.hot_set.is_fresh(*page, self.block(page.block), now);
+        let is_scan = pages.count() == BLOCK_PAGES && beside.iter().any(is_fresh);
+        let returns = history.hot_set.note_arrival(pages, block, is_scan, now);
         self.history = history;
         returns
     }
