@@ -5,15 +5,13 @@
 //! returns early is *hot*, and outlasts the next evictions of its block.
 //!
 //! * What if the process is allocating? New pages displace old ones whatever readahead does. So each earns the *credit* for one
-//!   page of readahead without proof, which at most doubles the evictions.
+//!   page of readahead without proof, which at most doubles the evictions. Scans cost no credit.
 //! * What if the hot set moves? Each eviction of a block tests a quarter of its hot pages.
 
 use std::num::NonZeroU64;
 
-use crate::address_space::Block;
 use crate::density::{Density, Return, Sample};
-use crate::pages::Pages;
-use crate::readahead::CLUSTER_PAGES;
+use crate::pages::{CLUSTER_PAGES, Pages};
 
 /// A page returns early if less than this part of the limit was evicted after it.
 const EARLY_PART: u64 = 8;
@@ -93,51 +91,59 @@ impl HotSet {
     }
 
     /// Whether a fault on this evicted page gets no neighbours, unless it continues a scan.
-    pub fn withholds(&self, page: Pages, block: &Block, now: Pressure) -> bool {
-        let is_sample = page.block.is_multiple_of(SAMPLE_BLOCKS) || block.returns.samples[cluster_of(page)].is_some();
-        self.is_tight() && (is_sample || !self.density.is_dense(page.block, block.returns.kind(now)))
+    pub fn withholds(&self, page: Pages, returns: &Returns, now: Pressure) -> bool {
+        let is_sample = page.block.is_multiple_of(SAMPLE_BLOCKS) || returns.samples[cluster_of(page)].is_some();
+        self.is_tight() && (is_sample || !self.density.is_dense(page.block, returns.kind(now)))
     }
 
     /// Whether a block is returning early into a zone where most pages do.
-    pub fn is_hot(&self, number: u32, block: &Block, now: Pressure) -> bool {
-        self.is_tight() && block.returns.kind(now) == Return::Early && self.density.is_dense(number, Return::Early)
+    pub fn is_hot(&self, number: u32, returns: &Returns, now: Pressure) -> bool {
+        self.is_tight() && returns.kind(now) == Return::Early && self.density.is_dense(number, Return::Early)
     }
 
     /// Whether a page has just arrived, as the one behind a scan has. Random faults also land next to old runs of pages.
-    pub fn is_fresh(&self, page: Pages, block: &Block, now: Pressure) -> bool {
-        let (bits, since) = block.returns.latest;
+    pub fn is_fresh(&self, page: Pages, returns: &Returns, now: Pressure) -> bool {
+        let (bits, since) = returns.latest;
         bits & page.bits != 0 && self.arrivals - since < now.limit / SOON_PART
     }
 
-    /// Called before pages become resident. Those of a scan cost no credit. Returns the block's new record.
-    pub fn note_arrival(&mut self, pages: Pages, block: &Block, is_scan: bool, now: Pressure) -> Returns {
+    /// Called before pages become resident, with the evicted pages and the record of their block. Returns its new record.
+    pub fn note_arrival(
+        &mut self,
+        pages: Pages,
+        evicted: u64,
+        before: &Returns,
+        is_scan: bool,
+        now: Pressure,
+    ) -> Returns {
         self.arrivals += pages.count();
-        let mut returns = Returns { latest: (pages.bits, self.arrivals), ..block.returns };
-        self.is_fetching = block.stored & pages.bits != 0;
+        let mut returns = Returns { latest: (pages.bits, self.arrivals), ..*before };
+        self.is_fetching = evicted & pages.bits != 0;
         if !self.is_fetching {
             self.credit = (self.credit + pages.count()).min(now.limit / CREDIT_PART);
             return returns;
         }
         let is_early = returns.kind(now) == Return::Early;
-        if is_early && pages.count() == 1 && self.is_tight() || self.is_hot(pages.block, block, now) {
+        if is_early && pages.count() == 1 && self.is_tight() || self.is_hot(pages.block, before, now) {
             returns.hot |= pages.bits;
         }
-        self.measure(pages, block, &mut returns.samples[cluster_of(pages)], now);
+        self.measure(pages, evicted, &mut returns, now);
         self.loads = self.loads.wrapping_add(1);
         self.credit = self.credit.saturating_sub(if is_scan { 0 } else { pages.count() - 1 });
         self.early = self.early - self.early / RETURNS + if is_early { ONE } else { 0 };
         returns
     }
 
-    fn measure(&mut self, pages: Pages, block: &Block, sample: &mut Option<(Sample, u32)>, now: Pressure) {
+    fn measure(&mut self, pages: Pages, evicted: u64, returns: &mut Returns, now: Pressure) {
         let cluster = pages.with(cluster_bits(cluster_of(pages)));
-        let neighbours = cluster.and(block.evicted() & !pages.bits).count();
-        match *sample {
+        let neighbours = cluster.and(evicted & !pages.bits).count();
+        match returns.samples[cluster_of(pages)] {
             Some((sample, since)) if u64::from(self.loads.wrapping_sub(since)) < now.limit / SOON_PART => {
                 self.density.note_use(pages.block, sample, cluster.and(pages.bits).count());
             }
-            None if pages.count() == 1 && neighbours > 0 && self.withholds(pages, block, now) => {
-                *sample = Some((self.density.withhold(pages.block, block.returns.kind(now), neighbours), self.loads));
+            None if pages.count() == 1 && neighbours > 0 && self.withholds(pages, returns, now) => {
+                let sample = self.density.withhold(pages.block, returns.kind(now), neighbours);
+                returns.samples[cluster_of(pages)] = Some((sample, self.loads));
             }
             _ => {}
         }

@@ -6,6 +6,9 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::{bits_between, bits_of, first_of};
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 
+/// The smallest unit of readahead. 64 KiB take about twice as long to fetch as one page.
+pub(crate) const CLUSTER_PAGES: u64 = 16;
+
 /// Up to 64 pages of an aligned block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pages {

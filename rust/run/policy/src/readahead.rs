@@ -10,10 +10,8 @@ use weft_paging::residency::BLOCK_PAGES;
 
 use crate::address_space::{AddressSpace, Block};
 use crate::hot_set::{Pressure, Returns};
-use crate::pages::Pages;
+use crate::pages::{CLUSTER_PAGES, Pages};
 
-/// 64 KiB take about twice as long to fetch as one page.
-pub(crate) const CLUSTER_PAGES: u64 = 16;
 /// With this many resident pages in a cluster or a block, the rest of it is brought in.
 const CLUSTER_HITS: u64 = 1;
 const BLOCK_HITS: u64 = 32;
@@ -88,9 +86,9 @@ impl AddressSpace {
             locality.watch(pages.block, history.time);
         }
         let beside = [pages.page(0).saturating_sub(1), pages.page(BLOCK_PAGES as usize)].map(Pages::one);
-        let is_fresh = |page: &Pages| history.hot_set.is_fresh(*page, self.block(page.block), now);
+        let is_fresh = |page: &Pages| history.hot_set.is_fresh(*page, &self.block(page.block).returns, now);
         let is_scan = pages.count() == BLOCK_PAGES && beside.iter().any(is_fresh);
-        let returns = history.hot_set.note_arrival(pages, block, is_scan, now);
+        let returns = history.hot_set.note_arrival(pages, block.evicted(), &block.returns, is_scan, now);
         self.history = history;
         returns
     }
@@ -138,8 +136,9 @@ impl AddressSpace {
         let resident = Pages::one(page).with(self.block(Pages::one(page).block).resident);
         let (run, percent) = (below.max(above), locality.percent(resident.block));
         let (hot_set, behind) = (&self.history.hot_set, Pages::one(if below > above { page - 1 } else { page + 1 }));
-        let continues = run >= RUN_PAGES_MIN && hot_set.is_fresh(behind, self.block(behind.block), now);
-        if !is_new && !continues && hot_set.withholds(Pages::one(page), self.block(resident.block), now) {
+        let continues = run >= RUN_PAGES_MIN && hot_set.is_fresh(behind, &self.block(behind.block).returns, now);
+        let returns = &self.block(resident.block).returns;
+        if !is_new && !continues && hot_set.withholds(Pages::one(page), returns, now) {
             return aligned(1);
         }
         let is_trusted = is_new || !self.is_refaulting() || run >= THRASHING_RUN_PAGES;
@@ -150,7 +149,7 @@ impl AddressSpace {
             () if percent >= BLOCK_PERCENT || len >= BLOCK_PAGES => BLOCK_PAGES,
             () if is_trusted && resident.count() >= BLOCK_HITS => BLOCK_PAGES,
             () if percent >= CLUSTER_PERCENT || is_scan => CLUSTER_PAGES,
-            () if !is_new && hot_set.is_hot(resident.block, self.block(resident.block), now) => CLUSTER_PAGES,
+            () if !is_new && hot_set.is_hot(resident.block, returns, now) => CLUSTER_PAGES,
             () if is_trusted && resident.within(&aligned(CLUSTER_PAGES)).count() >= CLUSTER_HITS => CLUSTER_PAGES,
             () => 1,
         };
