@@ -1,7 +1,6 @@
 """`make bench-plugin`: the transport `tcpx`, compared with a C program that drives the same plugin.
 
 Both move the same buffers between two processes. The floor checks no grant, and lets the plugin access them directly.
-The rows with one transfer at a time measure latency, and have no bound.
 """
 
 import json
@@ -67,7 +66,7 @@ def main() -> None:
     for size_bytes, window in ((MIB, 8), (8 * MIB, 2), (64 * MIB, 2), (MIB, 1), (8 * MIB, 1), (64 * MIB, 1)):
         arguments = size_bytes, MOVED_BYTES // size_bytes, window
         for operation in ("read", "write"):
-            row = Row(f"{operation} {size_bytes // MIB} MiB, {window} at a time", "GB/s", "≥ 0.80" * (window > 1))
+            row = Row(f"{operation} {size_bytes // MIB} MiB, {window} at a time", "GB/s", "≥ 0.80")
             weft = partial(weft_program, "net_plugin", operation, *arguments)
             rows += in_turn({"gb_per_s": row}, partial(floor_program, "plugin", *arguments), weft)
     idle_ms = weft_program("net_plugin", "write", MIB, 1, 1)["idle_cpu_ms"]

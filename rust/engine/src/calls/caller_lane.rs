@@ -218,7 +218,7 @@ pub fn drive(
         match step {
             Step::Look if is_offloaded => {
                 let slice = SLEEP_SLICE.min(deadline.saturating_duration_since(clock::now()));
-                Ok(driven.advance(finished)?
+                Ok(poll_offloaded(driven, finished)?
                     || clock::asleep(SLEEP_SLICE, || driven.advance_sleeping(finished, slice))?)
             }
             Step::Look => driven.advance(finished),
@@ -234,6 +234,21 @@ pub fn drive(
     let peer = driven.peer().name.clone();
     driven.close();
     Err(TransportError::TimedOut { peer, doing: "waiting for a response" })
+}
+
+/// How long a caller polls a lane whose payload another thread moves: about what 1 MiB takes at 40 Gbit/s.
+const OFFLOADED_POLL: Duration = Duration::from_micros(250);
+
+/// Returns whether anything moved. It always yields, because the thread that moves the payload may share this CPU.
+fn poll_offloaded(driven: &mut dyn Driven, finished: &mut Vec<Finished>) -> Result<bool, TransportError> {
+    let began = clock::now();
+    while !driven.advance(finished)? {
+        if clock::since(began) > OFFLOADED_POLL {
+            return Ok(false);
+        }
+        std::thread::yield_now();
+    }
+    Ok(true)
 }
 
 /// Idle request lanes that are kept. Further concurrent callers connect their own, and close them afterwards.
