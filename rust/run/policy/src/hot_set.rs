@@ -20,8 +20,10 @@ const CONTENDED_PERCENT: u64 = 6;
 const RETURNS: u64 = 256;
 /// The fixed-point unit of that average.
 const ONE: u64 = 256;
-/// Something happens soon after another if there were fewer loads, or pages, in between than this part of the limit.
+/// A page has just arrived if fewer pages than this part of the limit have followed it.
 const SOON_PART: u64 = 16;
+/// A sample lasts for so many loads as this part of the limit. With fewer, a large hot table would not show its density.
+const SAMPLE_PART: u64 = 4;
 /// Credit is saved up to this part of the limit.
 const CREDIT_PART: u64 = 4;
 /// In a dense zone, one block in so many is still sampled, to show when that ends. It is prime, to follow no stride.
@@ -138,7 +140,7 @@ impl HotSet {
         let cluster = pages.with(cluster_bits(cluster_of(pages)));
         let neighbours = cluster.and(evicted & !pages.bits).count();
         match returns.samples[cluster_of(pages)] {
-            Some((sample, since)) if u64::from(self.loads.wrapping_sub(since)) < now.limit / SOON_PART => {
+            Some((sample, since)) if u64::from(self.loads.wrapping_sub(since)) < now.limit / SAMPLE_PART => {
                 self.density.note_use(pages.block, sample, cluster.and(pages.bits).count());
             }
             None if pages.count() == 1 && neighbours > 0 && self.withholds(pages, returns, now) => {

@@ -100,9 +100,11 @@ fn popularity_that_falls_with_rank() {
 
 #[test]
 fn scan_with_look_ups_keeps_its_readahead() {
-    let page = |step| if step % 5 == 0 { HOT + step / 5 % (PAGES - HOT) } else { random(step, 0) % HOT };
-    let (faults, pages) = compare("join", &(0..5 * 4 * (PAGES - HOT)).map(page).collect::<Vec<_>>());
-    assert!(faults <= 0.1 && pages <= 1.5, "{faults} faults and {pages} pages for each miss");
+    for table in [HOT, LIMIT * 7 / 10] {
+        let page = |step| if step % 5 == 0 { table + step / 5 % (PAGES - table) } else { random(step, 0) % table };
+        let (faults, pages) = compare("join", &(0..5 * 6 * (PAGES - table)).map(page).collect::<Vec<_>>());
+        assert!(faults <= 0.08 && pages <= 1.5, "{faults} faults and {pages} pages for each miss");
+    }
 }
 
 #[test]
