@@ -29,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(640);
 
 pub struct Waiting {
     pub follower: CpuFollower,
-    /// For the next fault, and for a reply. `None` if there is only one CPU.
+    /// For the next fault, and for a reply. `None` if the job may use only one CPU, or a spare one cannot be recognized.
     spins: Option<[Spin; 2]>,
     spare_cpu: SpareCpu,
     /// The thread of the last fault, and how many small ones it has had in a row.
@@ -67,9 +67,11 @@ impl SpareCpu {
 impl Waiting {
     pub fn new(options: &IoOptions) -> Self {
         let spin = || Spin::new(BUDGET_TIMES * options.spin).that_serves().that_takes_turns();
+        // This count respects a cgroup's quota, which polling would take from the program.
+        let has_cpus = std::thread::available_parallelism().is_ok_and(|count| count.get() > 1);
         Self {
             follower: CpuFollower::new(Cpus::allowed().ok()),
-            spins: (cpu::allowed_count() > 1).then(|| [spin(), spin()]),
+            spins: (has_cpus && cpu::time_without_cpu().is_some()).then(|| [spin(), spin()]),
             spare_cpu: SpareCpu::default(),
             streak: (0, 0),
             is_streak_alive: false,
