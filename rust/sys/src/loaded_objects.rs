@@ -188,6 +188,11 @@ impl Object {
         names > self.base && table().windows(wanted.len()).any(|one| one == wanted)
     }
 
+    /// Whether it exports any version of a symbol.
+    pub fn defines(&self, name: &CStr) -> bool {
+        !self.exports(name).is_empty()
+    }
+
     /// Whether the name of its file begins so.
     pub fn is_named(&self, prefix: &[u8]) -> bool {
         // SAFETY: the loader keeps the string as long as the object.

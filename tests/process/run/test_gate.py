@@ -97,6 +97,16 @@ def test_calls_on_files_do_not_trap_before_paging_starts(pool, program, tmp_path
     assert [call for call, count in traps.items() if count >= 100] == ["getppid"]
 
 
+def test_direct_calls_leave_hooks_in_place(pool, tmp_path):
+    hooked, library, versions = (tmp_path / name for name in ("hooked", "wrapper.so", "versions"))
+    versions.write_text("GLIBC_2.2.5 { global: write; local: *; };")
+    compile_ = ["cc", "-fPIC", "-pthread", PROGRAMS / "hooked_write.c", "-o"]
+    subprocess.run([*compile_, hooked, "-pie", "-Wl,-z,lazy"], check=True)
+    subprocess.run([*compile_, library, "-shared", "-DLIBRARY", f"-Wl,--version-script={versions}"], check=True)
+    command = ["sh", "-c", '"$0"; "$0" slot; LD_PRELOAD="$LD_PRELOAD $1" "$0"', str(hooked), str(library)]
+    assert output_of(pool, *command, local="2GiB") == natively(*command) == ["plain", "hooked", "hooked"]
+
+
 def test_calls_race_with_ordinary_eviction(pool, program):
     command = ["sh", "-c", EACH, program, "reads_race_with_eviction", "paging_begins_during_a_call"]
     native = natively(*command)

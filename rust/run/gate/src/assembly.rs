@@ -11,8 +11,6 @@ use weft_sys::call_pins::CallPins;
 
 /// The length of the `syscall` instruction.
 pub const SYSCALL_BYTES: u64 = 2;
-/// The result of a direct call that was not made. The kernel keeps this error, `ERESTARTSYS`, to itself.
-pub const REVOKED: i64 = -512;
 
 /// What the stub needs of a thread. The GS register points to it, because `vfork` and `clone` children share thread-local data.
 #[repr(C)]
@@ -52,24 +50,26 @@ global_asm!(
     "label weft_gate_restorer",
     "    mov eax, {sigreturn}",
     "    syscall",
-    // fn(first, second, third, fourth, number, is_valid: &bool) -> i64. The program's handlers can unwind from here.
+    // fn(first, second, third, fourth, number, is_valid: &bool) -> Attempt. Only `syscall` leaves more than 0 in rcx.
+    // The program's handlers can unwind from this function and the next.
     "label weft_gate_direct",
     "    .cfi_startproc",
     "    mov r10, rcx",
     "    xor ecx, ecx",
-    "    mov rax, {revoked}",
     "    cmp byte ptr [r9], 0",
     "    je weft_gate_direct_end",
     "    mov rax, r8",
     "    syscall",
     "label weft_gate_direct_end",
+    "    mov rdx, rcx",
     "    ret",
     "    .cfi_endproc",
     // fn(call: &[u64; 7], frame, body) -> i64. A child gets a stack of the program, which it must not use yet. It continues on this
     // one if `body` is 0. Otherwise it enters `body` like a signal handler whose frame is `frame`.
     "label weft_gate_call",
-    "    push rbx",
-    "    push r12",
+    "    .cfi_startproc",
+    "    push rbx; .cfi_adjust_cfa_offset 8; .cfi_rel_offset rbx, 0",
+    "    push r12; .cfi_adjust_cfa_offset 8; .cfi_rel_offset r12, 0",
     "    mov rbx, rsi",
     "    mov r12, rdx",
     "    test r12, r12",
@@ -89,9 +89,10 @@ global_asm!(
     "    jz 2f",
     "    mov rdi, rsp",
     "    jmp r12",
-    "2:  pop r12",
-    "    pop rbx",
+    "2:  pop r12; .cfi_adjust_cfa_offset -8; .cfi_restore r12",
+    "    pop rbx; .cfi_adjust_cfa_offset -8; .cfi_restore rbx",
     "    ret",
+    "    .cfi_endproc",
     // The first instruction that is checked again. It traps, and the handler finds the result in place of a call's number.
     "label weft_gate_result",
     "    syscall",
@@ -109,7 +110,6 @@ global_asm!(
     "label weft_gate_failed",
     "    xor eax, eax",
     "    ret",
-    revoked = const REVOKED,
     efault = const libc::EFAULT,
     sigreturn = const libc::SYS_rt_sigreturn,
     pins = const offset_of!(StubState, pins),
@@ -123,7 +123,6 @@ unsafe extern "C" {
     fn weft_gate_stub_end();
     fn weft_gate_restorer();
     fn weft_gate_direct_end();
-    fn weft_gate_call(call: &[u64; 7], frame: u64, body: u64) -> i64;
     fn weft_gate_result();
     /// Copies bytes. Returns `false` after a fault.
     pub fn weft_gate_copy(to: u64, from: u64, len: u64) -> bool;
@@ -132,9 +131,23 @@ unsafe extern "C" {
     fn weft_gate_failed();
 }
 
+/// Every value is a possible result of `lseek`, so a second register says whether the call was made.
+#[repr(C)]
+struct Attempt {
+    result: i64,
+    was_made: u64,
+}
+
 unsafe extern "C-unwind" {
-    fn weft_gate_direct(first: u64, second: u64, third: u64, fourth: u64, number: c_long, is_valid: &AtomicBool)
-    -> i64;
+    fn weft_gate_call(call: &[u64; 7], frame: u64, body: u64) -> i64;
+    fn weft_gate_direct(
+        first: u64,
+        second: u64,
+        third: u64,
+        fourth: u64,
+        number: c_long,
+        is_valid: &AtomicBool,
+    ) -> Attempt;
 }
 
 fn address(label: unsafe extern "C" fn()) -> u64 {
@@ -146,7 +159,7 @@ pub fn stub() -> Range<u64> {
     address(weft_gate_stub)..address(weft_gate_stub_end)
 }
 
-/// The instructions of [`call_if`] from before its check to its `syscall`. A `ret` follows them.
+/// The instructions of [`call_if`] from before its check to its `syscall`. If they end with 0 in rcx, the call was not made.
 pub fn direct_entry() -> Range<u64> {
     weft_gate_direct as *const () as u64..address(weft_gate_direct_end)
 }
@@ -184,13 +197,14 @@ pub unsafe fn system_call<const COUNT: usize>(number: c_long, arguments: [u64; C
     unsafe { weft_gate_call(&call, 0, 0) }
 }
 
-/// Makes a call with up to four arguments if a flag is set, and otherwise returns [`REVOKED`].
+/// Makes a call with up to four arguments if a flag is set.
 ///
 /// # Safety
 /// As for that call.
-pub unsafe fn call_if(is_valid: &AtomicBool, number: c_long, [first, second, third, fourth]: [u64; 4]) -> i64 {
+pub unsafe fn call_if(is_valid: &AtomicBool, number: c_long, [first, second, third, fourth]: [u64; 4]) -> Option<i64> {
     // SAFETY: the caller's promise.
-    unsafe { weft_gate_direct(first, second, third, fourth, number, is_valid) }
+    let attempt = unsafe { weft_gate_direct(first, second, third, fourth, number, is_valid) };
+    (attempt.was_made != 0).then_some(attempt.result)
 }
 
 /// The base of the GS register, without a system call.

@@ -13,7 +13,7 @@ use libc::{REG_RAX, REG_RCX, REG_RIP, SIGSYS};
 use weft_sys::call_pins;
 
 use crate::actions::HAS_IGNORED_SIGSYS;
-use crate::assembly::{self, REVOKED, SYSCALL_BYTES};
+use crate::assembly::{self, SYSCALL_BYTES};
 use crate::buffers::Buffer;
 use crate::delivery::Visit;
 use crate::files::{self, Kind};
@@ -76,11 +76,10 @@ pub unsafe fn call_directly(number: c_long, arguments @ [first, second, third, f
     let opens_in = sharing::note_call(&call);
     let is_ready = take_turn(thread, &call) && pin(thread, &call);
     // SAFETY: the caller's promise.
-    let result = if is_ready { unsafe { assembly::call_if(&thread.is_direct, number, arguments) } } else { REVOKED };
+    let result = if is_ready { unsafe { assembly::call_if(&thread.is_direct, number, arguments) } } else { None };
     thread.is_direct.store(false, Relaxed);
     thread.stub.end_call();
-    sharing::note_opened(result, opens_in);
-    (result != REVOKED).then_some(result)
+    result.inspect(|&file| sharing::note_opened(file, opens_in))
 }
 
 /// Returns whether the call can be made now, and whole.
@@ -102,6 +101,10 @@ fn take_turn(thread: &Thread, call: &Call) -> bool {
         }
         // Opening a FIFO waits for its other end.
         None if call.number == libc::SYS_openat => false,
+        // Closing a socket or a terminal can wait for its output to drain.
+        None if call.number == libc::SYS_close && files::describe(call.arguments[0] as c_int).kind != Kind::Regular => {
+            false
+        }
         None => Access::of(call).is_none_or(|access| file_queue::try_enter(thread, access)),
     }
 }
@@ -142,7 +145,8 @@ impl Visit<'_> {
         let is_handled = self.frame.info.signal == SIGSYS && thread.shown_mask(0) == 0;
         let action = (is_restarted && is_handled).then(|| thread.actions().get(SIGSYS));
         let fails = action.is_some_and(|action| action.is_handler() && !action.has(libc::SA_RESTART));
-        context.set(REG_RAX, if fails { INTERRUPTED } else { REVOKED } as u64);
+        context.set(REG_RAX, INTERRUPTED as u64);
+        context.set(REG_RCX, fails.into());
         context.set(REG_RIP, entry.end);
     }
 }

@@ -1,6 +1,7 @@
 /* The functions that make their calls without a trap until paging starts. */
 #include "cases.h"
 
+#include <netinet/in.h>
 #include <sys/stat.h>
 
 CASE(common_calls_on_files) {
@@ -57,4 +58,72 @@ CASE(single_thread_is_cancelled_in_a_read) {
     pthread_cancel(pthread_self());
     CHECK(read(file, &byte, 1) < 0);
     pthread_cleanup_pop(0);
+}
+
+static volatile int has_started, clean_ups;
+static volatile pid_t closer;
+
+static void count_clean_up(void *unused) { clean_ups++; }
+
+// A compiler's tables cover only the calls of a function that has a clean-up, so the signal must arrive in another one.
+__attribute__((noinline)) static void read_forever(int file) {
+    char byte;
+    pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, 0);
+    for (has_started = 1;;) CHECK(read(file, &byte, 1) == 0);
+}
+
+static void *read_until_cancelled(void *file) {
+    pthread_cleanup_push(count_clean_up, 0);
+    read_forever((long)file);
+    pthread_cleanup_pop(0);
+    return 0;
+}
+
+CASE(asynchronous_cancellation_unwinds_a_read) {
+    long file = scratch_file(0);
+    int rounds = is_stressed() ? 0 : 100;
+    for (int round = 0; round < rounds; round++) {
+        pthread_t thread;
+        has_started = 0;
+        CHECK(pthread_create(&thread, 0, read_until_cancelled, (void *)file) == 0);
+        do usleep(200); while (!has_started);
+        CHECK(pthread_cancel(thread) == 0 && pthread_join(thread, 0) == 0);
+    }
+    SHOW(rounds - clean_ups);
+}
+
+static void *close_socket(void *file) {
+    closer = gettid();
+    close((long)file);
+    pthread_testcancel();
+    return 0;
+}
+
+CASE(lingering_close_is_cancelled) {
+    static char bytes[65536];
+    struct sockaddr_in address = {AF_INET, 0, {htonl(INADDR_LOOPBACK)}};
+    socklen_t len = sizeof address;
+    long listener = socket(AF_INET, SOCK_STREAM, 0), file = socket(AF_INET, SOCK_STREAM, 0);
+    CHECK(bind(listener, &address, len) == 0 && listen(listener, 1) == 0 && getsockname(listener, &address, &len) == 0);
+    CHECK(connect(file, &address, len) == 0);
+    CHECK(setsockopt(file, SOL_SOCKET, SO_LINGER, &(struct linger){1, 3600}, sizeof(struct linger)) == 0);
+    while (send(file, bytes, sizeof bytes, MSG_DONTWAIT) > 0) continue;
+    pthread_t thread;
+    void *result;
+    CHECK(pthread_create(&thread, 0, close_socket, (void *)file) == 0);
+    await_call(&closer, SYS_close);
+    CHECK(pthread_cancel(thread) == 0 && pthread_join(thread, &result) == 0);
+    SHOW(result == PTHREAD_CANCELED);
+}
+
+CASE(write_with_a_misaligned_stack) {
+    long file = 1, len = 3;
+    const char *text = "ok\n";
+    __asm__ volatile("mov %%rsp, %%rbx; sub $256, %%rsp; and $-16, %%rsp; push %%rbx; call write@PLT; pop %%rsp"
+                     : "+D"(file), "+S"(text), "+d"(len)::"rax", "rbx", "rcx", "r8", "r9", "r10", "r11", "memory");
+}
+
+CASE(seek_to_an_offset_that_looks_like_an_error) {
+    int file = open("/proc/self/mem", O_RDONLY);
+    for (int step = 0; step < 3; step++) SHOW(outcome(lseek(file, -256, SEEK_CUR)));
 }

@@ -7,7 +7,7 @@ use std::ffi::{CStr, c_int, c_long, c_void};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use libc::{SYS_close, SYS_fstat, SYS_lseek, SYS_newfstatat, SYS_openat, SYS_read, SYS_write};
-use weft_sys::loaded_objects::{self, base_of};
+use weft_sys::loaded_objects::{self, Object, base_of};
 
 use crate::{next_function, set_errno};
 
@@ -39,7 +39,21 @@ macro_rules! replacements {
                     if let Some(result) = $direct { result } else { theirs(first, second, third, fourth) }
                 }
             }
-            Replacement { names: &[$($name),+], ours, theirs: &THEIRS }
+            /// The C library's function tolerates a misaligned stack, and compiled Rust does not.
+            #[unsafe(naked)]
+            unsafe extern "C-unwind" fn entry(_: u64, _: u64, _: u64, _: u64) -> i64 {
+                std::arch::naked_asm!(
+                    ".cfi_startproc",
+                    "lea r11, [rsp + 8]",
+                    "test r11b, 15",
+                    "jz {ours}",
+                    "jmp qword ptr [rip + {theirs}]",
+                    ".cfi_endproc",
+                    ours = sym ours,
+                    theirs = sym THEIRS,
+                )
+            }
+            Replacement { names: &[$($name),+], ours: entry, theirs: &THEIRS }
         }),*];
     };
 }
@@ -51,7 +65,8 @@ replacements! {
     c"openat" | c"openat64", all => call(SYS_openat, all);
     c"close", all => call(SYS_close, all);
     c"lseek" | c"lseek64", all => call(SYS_lseek, all);
-    c"fstat" | c"fstat64", all => call(SYS_fstat, all);
+    // Some versions of the C library use another system call, and a seccomp filter may allow only that one.
+    c"fstat" | c"fstat64", all => weft_gate::call_directly(SYS_fstat, all).filter(|&result| result == 0);
     c"stat" | c"stat64", [path, status, ..] => call(SYS_newfstatat, [HERE, path, status, 0]);
     c"lstat" | c"lstat64", [path, status, ..] => call(SYS_newfstatat, [HERE, path, status, NO_FOLLOW]);
     c"fstatat" | c"fstatat64", all => call(SYS_newfstatat, all);
@@ -78,6 +93,11 @@ unsafe fn is_terminal(file: u64) -> Option<i64> {
 
 /// Finds the functions that nothing wraps. Called before the program's own code, because `dlsym` is not safe later.
 pub fn look_up() {
+    // SAFETY: no other thread changes the environment yet.
+    if !unsafe { libc::getenv(c"LD_AUDIT".as_ptr()) }.is_null() {
+        // An auditor may bind any slot to a function of its own.
+        return;
+    }
     let c_library = base_of(next_function(c"gnu_get_libc_version"));
     for Replacement { names, theirs, .. } in ALL {
         // SAFETY: the names end with a zero.
@@ -91,6 +111,14 @@ pub fn look_up() {
 
 /// Replaces them, while the process has one thread and has loaded no library that could bind to other definitions.
 pub fn redirect() {
+    // `dlsym` has not found wrappers that are exported only under a version.
+    loaded_objects::for_each(|object| {
+        for Replacement { names, theirs, .. } in ALL {
+            if !object.has(theirs.load(Ordering::Relaxed)) && names.iter().any(|name| object.defines(name)) {
+                theirs.store(0, Ordering::Relaxed);
+            }
+        }
+    });
     let own = base_of(redirect as *const c_void);
     loaded_objects::for_each(|object| {
         for import in object.imports().filter(|import| object.base != own && import.is_call && !import.is_defined) {
@@ -98,11 +126,21 @@ pub fn redirect() {
             // SAFETY: the slot is the object's, and gets a function that does the same.
             unsafe {
                 let (bound, theirs) = (import.slot.read(), found.theirs.load(Ordering::Relaxed));
-                // Until its first use, a lazy slot points into its own object.
-                if theirs != 0 && (bound == theirs || object.has(bound)) {
+                if theirs != 0 && (bound == theirs || is_unbound(object, bound)) {
                     object.write(import.slot, found.ours as usize);
                 }
             }
         }
     });
+}
+
+/// Until its first use, a lazy slot points to a stub in its own object, which pushes the slot's index. A program that has hooked
+/// the slot may have put a function of that object there.
+fn is_unbound(object: &Object, target: usize) -> bool {
+    const ENDBR64: [u8; 4] = [0xf3, 0x0f, 0x1e, 0xfa];
+    const PUSH_IMMEDIATE: u8 = 0x68;
+    // SAFETY: the bytes are in the object's code.
+    let code =
+        (object.has(target) && object.has(target + ENDBR64.len())).then(|| unsafe { *(target as *const [u8; 5]) });
+    code.is_some_and(|code| code.strip_prefix(&ENDBR64).unwrap_or(&code)[0] == PUSH_IMMEDIATE)
 }
