@@ -64,7 +64,7 @@ def _sweep() -> list[str]:
 
 def _gate() -> list[str]:
     # The first needs root, the second cannot happen inside the gate, and the third is too slow to emulate.
-    left_out = "not (does_not_fit or c_library_has_touched or cases_give_their_native_output)"
+    left_out = "not (without_room or later_child_could_read_zeros or cases_give_their_native_output)"
     example = "run/test_preload.py::test_recipe"
     return [*_pytest("run/test_gate.py", example, *_FORK_TESTS), "-k", left_out]
 
