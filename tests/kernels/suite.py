@@ -63,8 +63,8 @@ def _sweep() -> list[str]:
 
 
 def _gate() -> list[str]:
-    # The first needs root, the second cannot happen inside the gate, and the third is too slow to emulate.
-    left_out = "not (without_room or later_child_could_read_zeros or cases_give_their_native_output)"
+    # The first needs root, the next two cannot happen inside the gate, and the last is too slow to emulate.
+    left_out = "not (without_room or c_library_has_touched or later_child_could or cases_give_their_native_output)"
     example = "run/test_preload.py::test_recipe"
     return [*_pytest("run/test_gate.py", example, *_FORK_TESTS), "-k", left_out]
 
