@@ -60,7 +60,9 @@ def test_readme_quotes_figures_as_they_are() -> None:
     quoted = set(re.findall(r"(\d+\.\d+)x", text))
     assert quoted, "README no longer quotes the headline figures"
     means = {cell for name, cell in figures.items() if name.startswith("geometric mean, ")}
-    assert quoted <= means, "README's figures are not the geometric means of docs/reference/benchmarks.md"
+    single_jobs = BENCHMARKS.read_text().partition("\n## Hot sets\n")[2].partition("\n## Out-of-memory")[0]
+    ratios = set(re.findall(r"\| (\d+\.\d\d) ", single_jobs))
+    assert quoted <= means | ratios, "README's figures are not those of docs/reference/benchmarks.md"
 
 
 def test_measurements_are_only_in_benchmarks() -> None:
