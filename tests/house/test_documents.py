@@ -60,9 +60,14 @@ def test_readme_quotes_figures_as_they_are() -> None:
     quoted = set(re.findall(r"(\d+\.\d+)x", text))
     assert quoted, "README no longer quotes the headline figures"
     means = {cell for name, cell in figures.items() if name.startswith("geometric mean, ")}
-    single_jobs = BENCHMARKS.read_text().partition("\n## Hot sets\n")[2].partition("\n## Out-of-memory")[0]
-    ratios = set(re.findall(r"\| (\d+\.\d\d) ", single_jobs))
-    assert quoted <= means | ratios, "README's figures are not those of docs/reference/benchmarks.md"
+    assert quoted <= means, "README's figures are not the geometric means of docs/reference/benchmarks.md"
+
+
+def test_readme_quotes_single_jobs_as_they_are() -> None:
+    (sentence,) = [line for line in (ROOT / "README.md").read_text().splitlines() if line.startswith("SQLite with")]
+    weft, swap, fitting = re.findall(r"\d+\.\d+", sentence)
+    assert f"quarter of the rows | {weft} | {swap} |" in BENCHMARKS.read_text()
+    assert re.search(rf"small files \| [^|]+ \| {re.escape(fitting)} \|", BENCHMARKS.read_text())
 
 
 def test_measurements_are_only_in_benchmarks() -> None:
