@@ -30,6 +30,8 @@ LENDER = "weft.agent --name one --lend 16MiB --objects none --host 10.77.0.1"
 PAGE, PAGES, BLOCK = 4096, 16_384, 64 << 10
 DISCARDED = PAGES - 1
 """The page that its owner replaces while a device has it pinned."""
+FOUND = range(PAGES // 2, PAGES * 3 // 4)
+"""The pages whose owner only the directory knows."""
 PATIENCE_S = 300
 
 
@@ -163,9 +165,10 @@ def use() -> None:
     array = cluster.array("rows", (8, BLOCK), "u1")
     pages = mmap.mmap(-1, PAGES * PAGE, flags=mmap.MAP_PRIVATE)
     pager = weft.start_pager(pages, len(pages), 0, 2, URL)
-    for page in range(PAGES):
+    for page in itertools.chain(range(FOUND.start), range(FOUND.stop, PAGES)):
         pager.set_owner(page, weft.Remote(1))
-    rounds, upwards, downwards = itertools.count(), iter(range(PAGES // 2)), iter(range(DISCARDED - 1, PAGES // 2, -1))
+    rounds, upwards, downwards = itertools.count(), iter(range(FOUND.start)), iter(range(DISCARDED - 1, FOUND.stop, -1))
+    found = iter(FOUND)
 
     def ask(order: bytes) -> None:
         peer.notify(order).wait()
@@ -193,6 +196,10 @@ def use() -> None:
         page = next(order)
         assert pages[page * PAGE : (page + 1) * PAGE] == content(page), f"page {page} is wrong"
 
+    def use_directory() -> None:
+        time.sleep(0.1)
+        use_pager(found)
+
     by_rdma("a buffer", use_buffer, 8 * BLOCK)
     by_rdma("a region", use_region, 8 * BLOCK)
     by_rdma("an array", use_array, 8 * BLOCK)
@@ -206,8 +213,9 @@ def use() -> None:
     assert pages[DISCARDED * PAGE :] == content("new"), "a discarded page was read"
     print("a page that its owner discarded and wrote again has its new bytes")
     by_rdma("start_pager again", use_pager, 32 * PAGE)
+    by_rdma("pages that the directory finds", use_directory, 32 * PAGE)
 
-    remove_under_load((use_buffer, use_region, use_array, use_pager), lambda: ask(b"remove"))
+    remove_under_load((use_buffer, use_region, use_array, use_pager, use_directory), lambda: ask(b"remove"))
     ask(b"end")
     # The owner waits until its last message is acknowledged, so this machine must stay on until then.
     until("the other machine's end", lambda: time.sleep(1) or is_first_off())

@@ -1,8 +1,9 @@
 //! The traits through which the pagers of a shared range reach each other. `weft_transport` implements them.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
+use std::time::Instant;
 
 use weft_paging::sharing::Peer;
 use weft_sys::readiness::Waker;
@@ -21,11 +22,23 @@ pub trait Duplex: AsFd + Send {
     /// The connection has ended.
     fn receive(&mut self, into: &mut [u8]) -> io::Result<usize>;
 
+    /// Starts to use an RDMA device that has become available. Call it before sending, and every few seconds.
+    ///
+    /// # Errors
+    /// The connection has ended, because its device is no longer in use.
+    fn review(&mut self) -> io::Result<()>;
+
     /// Whether accepted bytes still wait for room in the socket.
     fn is_unflushed(&self) -> bool;
 
     /// Whether the socket announces all that follows a receive that did not fill its memory.
     fn is_drained(&self) -> bool;
+
+    /// A second descriptor that announces bytes to receive. Once there is one, it stays.
+    fn device(&self) -> Option<BorrowedFd<'_>>;
+
+    /// When `receive` must be called even if no descriptor is ready.
+    fn deadline(&self) -> Option<Instant>;
 }
 
 /// Why a member could not be reached.

@@ -32,11 +32,12 @@ pub use connections::nonblocking_tcp::TcpDriven;
 pub use connections::retry::Retry;
 pub use connections::round_trip_tiers::Tier;
 pub use connections::spans::{gather, parts, scatter, zero};
+pub use connections::staged_duplex::{STAGED_BYTES_MAX, STAGING_BYTES};
 pub use connections::tcp_connect::{ConnectOptions, TcpLane};
 pub use connections::tls::{
     Authority, COORDINATOR_NAME, CertificateFault, Derived, Encryption, Issued, Tls, TlsConfigError, TlsFault, TlsPart,
 };
-pub use connections::upgrade::Upgrade;
+pub use connections::upgrade::{Staging, Upgrade};
 pub use identity::{Identity, PeerIdentity};
 pub use keyring::{Keyring, Keys};
 pub use lender::extent::{Extent, PageState, Pages, WriterAnswer, written_bytes};

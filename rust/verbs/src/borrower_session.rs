@@ -19,6 +19,7 @@ use crate::VerbsError;
 use crate::connection_messages::{self, ANSWER_BYTES_MAX, Connected, Key, KeyRequest};
 use crate::device_in_use::Rail;
 use crate::endpoint_record::EndpointRecord;
+use crate::ffi::Remote;
 use crate::gid::gid_text;
 use crate::lender_sessions::BEACON;
 use crate::rdma_retry::Backoff;
@@ -88,20 +89,40 @@ impl Connector {
         self.rail.log(format!("{peer} is reached over TCP: {error}"));
     }
 
+    /// Records and logs that a new queue pair has carried bytes.
+    pub fn succeeded(&self, peer: &str) {
+        self.backoff.lock_unpoisoned().succeeded();
+        self.rail.counters.upgrades.fetch_add(1, Ordering::Relaxed);
+        self.rail.log(format!("{peer} is reached over RDMA ({})", self.rail.device().name()));
+    }
+
+    /// Checks that the peer's queue pair is on the device of its endpoint record.
+    ///
+    /// # Errors
+    /// It is on another one.
+    pub fn check_device(&self, side: &Remote) -> Result<(), VerbsError> {
+        match self.expected {
+            Some(expected) if (expected.gid, expected.lid) != (side.gid, side.lid) => Err(VerbsError::Unavailable(format!(
+                "its endpoint record has GID {} and LID {}, but it reports {} and {}",
+                gid_text(&expected.gid),
+                expected.lid,
+                gid_text(&side.gid),
+                side.lid
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Exchanges queue pairs over `tcp`, on which nothing may be outstanding, and logs the result.
     ///
     /// # Errors
     /// `Path` if only RDMA is not available.
     pub fn connect(&self, tcp: &mut dyn Lane, deadline: Instant) -> Result<Session, PathError> {
         let deadline = clock::halfway(deadline).min(clock::now() + CONNECT_MAX);
-        let result = Session::connect(tcp, &self.rail, self.expected, self.spin, deadline);
+        let result = Session::connect(tcp, self, deadline);
         let peer = &tcp.peer().name;
         match &result {
-            Ok(_) => {
-                self.backoff.lock_unpoisoned().succeeded();
-                self.rail.counters.upgrades.fetch_add(1, Ordering::Relaxed);
-                self.rail.log(format!("{peer} is reached over RDMA ({})", self.rail.device().name()));
-            }
+            Ok(_) => self.succeeded(peer),
             Err(PathError::Path(error)) => self.failed(peer, error),
             // The lender's RDMA thread may hang in its device, while its TCP works.
             Err(PathError::Lane(error)) => self.failed(peer, error),
@@ -124,12 +145,10 @@ impl Session {
     /// Exchanges queue pairs and reads the beacon, so that a path is only used once it has carried bytes.
     fn connect(
         tcp: &mut dyn Lane,
-        rail: &Arc<Rail>,
-        expected: Option<EndpointRecord>,
-        spin: Duration,
+        connector: &Connector,
         deadline: Instant,
     ) -> Result<Self, PathError> {
-        let mut path = Path::new(rail, spin)?;
+        let mut path = Path::new(&connector.rail, connector.spin)?;
         let answer = ask_lender(
             tcp,
             connection_messages::TOPIC_CONNECT,
@@ -137,17 +156,7 @@ impl Session {
             deadline,
         )?;
         let connected = Connected::decode(&answer.map_err(refused)?).map_err(VerbsError::InvalidMessage)?;
-        if let Some(expected) = expected
-            && (expected.gid, expected.lid) != (connected.side.gid, connected.side.lid)
-        {
-            return Err(PathError::Path(VerbsError::Unavailable(format!(
-                "its endpoint record has GID {} and LID {}, but it reports {} and {}",
-                gid_text(&expected.gid),
-                expected.lid,
-                gid_text(&connected.side.gid),
-                connected.side.lid
-            ))));
-        }
+        connector.check_device(&connected.side)?;
         path.connect(&connected.side)?;
         path.read(connected.beacon_address, connected.beacon_key, BEACON.len())?;
         let piece = path.wait(deadline)?;

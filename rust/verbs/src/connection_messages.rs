@@ -1,4 +1,4 @@
-//! The messages between two ends of an RDMA connection, sent over TCP. Each expects an answer.
+//! The messages between two ends of an RDMA connection, sent over TCP. Each but `ring` expects an answer.
 //!
 //! ```text
 //! side      "WRD1" qpn u32 psn u32 lid u16 mtu u8 reads_in u8 reads_out u8 zero[3] gid[16]
@@ -7,6 +7,7 @@
 //! part key  session u64 index u64 incarnation u64 part u64 opening   → the same, and first u64 unless that is zero
 //! renew     session u64                            → lease_ms u64 version u64
 //! cut       session u64                            → nothing, once nothing of the session can land any more
+//! ring      side address u64 key u32               what the pagers of a shared range offer each other
 //! ```
 //!
 //! All numbers are little-endian, and every length is exact. An opening is the body of an `open` on the wire: writer,
@@ -68,6 +69,17 @@ pub struct Key {
     pub valid_ms: u64,
     /// The version of the table it comes from. If the version has grown, the key must be requested again.
     pub version: u64,
+}
+
+/// A pager's end of a queue pair, and the ring that its peer may read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ring {
+    /// The end.
+    pub side: Remote,
+    /// The address of the ring's first byte.
+    pub address: u64,
+    /// The key for it.
+    pub key: u32,
 }
 
 /// A request for a key.
@@ -150,6 +162,23 @@ impl Connected {
         let (session, lease_ms, beacon_address) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let beacon_key = u32::try_from(reader.u64()?).map_err(|_| WireError::Payload("a key has 32 bits"))?;
         reader.end(Self { side, session, lease_ms, beacon_address, beacon_key })
+    }
+}
+
+impl Ring {
+    /// Encodes it.
+    pub fn encode(&self) -> Vec<u8> {
+        [&encode_connect(&self.side)[..], &self.address.to_le_bytes(), &self.key.to_le_bytes()].concat()
+    }
+
+    /// Decodes it.
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let mut reader = Reader::new(bytes, TOO_SHORT);
+        let ring = Self { side: take_side(&mut reader)?, address: reader.u64()?, key: reader.u32()? };
+        reader.end(ring)
     }
 }
 

@@ -4,7 +4,8 @@
 //! table of sessions and keys. `driven` is the other end, a lane that never blocks. [`RdmaUpgrade`] turns a region's
 //! TCP lane into one, and [`RdmaDialer`] connects them for endpoints. They use `borrower_session`, the borrower's side of a
 //! session. `connection_messages` has the messages
-//! between the two ends, `registered_ring` a connected queue pair with its buffer, and `ffi` all unsafe code.
+//! between the two ends, `registered_ring` a connected queue pair with its buffer, `staging` the queue pair of a
+//! shared range, and `ffi` all unsafe code.
 
 #![deny(unsafe_code)]
 
@@ -22,6 +23,7 @@ mod rdma_errors;
 mod rdma_retry;
 mod registered_ring;
 mod request_progress;
+mod staging;
 mod upgrade;
 
 pub use device_in_use::{Rail, RailCounters, RailOptions};

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use weft_transport::{Driven, Lane, TcpDriven, TcpLane, TransportError, Upgrade};
+use weft_transport::{Driven, Lane, Staging, TcpDriven, TcpLane, TransportError, Upgrade};
 
 use crate::borrower_session::{Connector, Keys, PathError, Pinning};
 use crate::device_in_use::Rail;
 use crate::driven::drive;
 use crate::endpoint_record::EndpointRecord;
+use crate::staging::RdmaStaging;
 
 /// Upgrades TCP lanes to RDMA lanes.
 pub struct RdmaUpgrade(Arc<Connector>, Pinning);
@@ -45,5 +46,10 @@ impl Upgrade for RdmaUpgrade {
     fn note_stall(&self, error: &TransportError) {
         self.0.rail.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
         self.0.failed(error.peer(), error);
+    }
+
+    fn staging(&self, peer: &str) -> Option<Box<dyn Staging>> {
+        let made = self.0.is_ready().then(|| RdmaStaging::new(&self.0, peer))?;
+        Some(Box::new(made.inspect_err(|error| self.0.failed(peer, error)).ok()?))
     }
 }

@@ -1,8 +1,10 @@
 """Pagers that share a range: owners, coherence, and members that join, stop, hang and die."""
 
+import itertools
 import mmap
 import os
 import secrets
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -22,6 +24,7 @@ pytestmark = pytest.mark.process
 
 MODES = ("first-touch", "coherent")
 MAP_NORESERVE, MAP_HUGETLB = 0x4000, 0x40000
+SPARSE = mmap.MAP_PRIVATE | MAP_NORESERVE
 HUGE = {"size_bytes": 8 << 20, "flags": mmap.MAP_PRIVATE | MAP_HUGETLB}
 Start = Callable[..., list[Member]]
 
@@ -31,8 +34,9 @@ def start(pool: Pool, library: Path) -> Iterator[Start]:
     """Starts these nodes of a new range of four, in this order. Without a mode, their pagers are not started."""
     name = secrets.token_hex(4)
 
-    def start(sharing: str | None, *nodes: int, hidden: str = "", **memory: int) -> list[Member]:
+    def start(sharing: str | None, *nodes: int, hidden: str = "", slot=None, **memory: int) -> list[Member]:
         settings = {"WEFT_PAGER_RANGE": name} | ({"WEFT_HIDE_KERNEL_FEATURES": hidden} if hidden else {})
+        settings |= slot or {}
         members = [
             Member(pool.run("range_member", *arguments(library, node, 4, **memory), **settings)) for node in nodes
         ]
@@ -259,7 +263,7 @@ def test_lack_of_a_huge_page_ends_the_fault(start: Start) -> None:
 
 
 def test_sparse_terabyte_takes_memory_only_for_touched_pages(start: Start) -> None:
-    members = start(None, 0, 1, size_bytes=1 << 40, flags=mmap.MAP_PRIVATE | MAP_NORESERVE)
+    members = start(None, 0, 1, size_bytes=1 << 40, flags=SPARSE)
     before = together(members, "weft.start_pager and peak_mib()")
     assert together(members, "start()", deadline_s=300) == [None, None]
     pages = "range(0, 1 << 28, 1 << 20)"
@@ -305,3 +309,44 @@ def test_what_cannot_be_shared_is_refused(pool: Pool) -> None:
         start(shared, 65, sharing="first-touch")
     with pytest.warns(UserWarning, match="at most 64 nodes"), start(shared, 65) as pager:
         assert pager.claim_page(0)
+
+
+def await_rdma(owner: Member, reader: Member, firsts: Iterator[int], count: int) -> None:
+    """Pages use TCP until both pagers have the other's record, and whenever the fake device misses its deadline."""
+
+    def come_by_rdma() -> bool:
+        first = next(firsts)
+        owner(f"fill({first}, {count})")
+        return reader(f"read_by_rdma({first}, {count})") >= count
+
+    wait_until(lambda: time.sleep(0.2) or come_by_rdma())
+
+
+@pytest.mark.parametrize("sharing", MODES)
+def test_pages_come_by_rdma_until_a_device_fails(start: Start, slot, tmp_path: Path, sharing: str) -> None:
+    (tmp_path / "device").touch()
+    manager, second, third = members = start(sharing, 0, 1, 2, slot=slot, size_bytes=8 << 30, flags=SPARSE)
+    firsts = itertools.count(0, 1024)
+    await_rdma(manager, second, firsts, 8)
+    await_rdma(third, manager, firsts, 8)
+    await_rdma(second, third, firsts, 1000)  # Through the manager, and around the end of both rings.
+
+    # The manager learns of the failure only when its read fails.
+    first = next(firsts)
+    third(f"fill({first}, 100), ctypes.CDLL('libibverbs.so.1').weft_fake_remove()")
+    assert manager(f"read_by_rdma({first}, 100)") < 100
+
+    # A member that stops may close its queue pair only when the heir has read all pages.
+    first = next(firsts)
+    await_rdma(second, manager, firsts, 8)
+    second(f"fill({first}, 1000), pager.stop()")
+    assert third(f"read_by_rdma({first}, 1000)") >= 0
+    assert together(members, "ctypes.CDLL('libibverbs.so.1').weft_fake_violations()") == [0, 0, 0]
+
+
+def test_huge_pages_come_by_rdma(start: Start, slot, tmp_path: Path, huge_pages: None) -> None:
+    (tmp_path / "device").touch()
+    owner, reader = start("first-touch", 0, 1, slot=slot, **HUGE)
+    wait_until(lambda: reader("report_rdma()['upgrades']"))
+    owner("fill(0, 2048)")
+    assert reader("read_by_rdma(0, 2048)") == 2048 or reader("report_rdma()['fallbacks']")  # On a busy machine.

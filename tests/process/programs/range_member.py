@@ -4,6 +4,7 @@ It evaluates each line of its input, and prints `= ` and the result. LIBRARY is 
 """
 
 import ctypes
+import hashlib
 import mmap
 import multiprocessing
 import os
@@ -12,6 +13,7 @@ import threading
 from pathlib import Path
 
 import weft
+from weft.dataplane.rdma import report_rdma
 
 PAGE = 4096
 library = ctypes.CDLL(sys.argv[1])
@@ -40,6 +42,21 @@ def read(*pages):
 
 def add(amount, *pages):
     return [call("add", page, amount) for page in pages]
+
+
+def content(first, count):
+    return hashlib.shake_128(str(first).encode()).digest(count * PAGE)
+
+
+def fill(first, count):
+    memory[first * PAGE : (first + count) * PAGE] = content(first, count)
+
+
+def read_by_rdma(first, count):
+    """Check the pages of a `fill`, and return how many pages' worth of bytes came by RDMA meanwhile."""
+    before = (report_rdma() or {}).get("read_bytes", 0)
+    assert memory[first * PAGE : (first + count) * PAGE] == content(first, count)
+    return ((report_rdma() or {}).get("read_bytes", 0) - before) // PAGE
 
 
 def increment(page, turns, threads):

@@ -26,6 +26,7 @@ struct Connection {
     link: Option<Link>,
     stream: Box<dyn Duplex>,
     watch: Watch,
+    device_watch: Option<Watch>,
     /// The first `received` bytes begin a packet.
     input: Vec<u8>,
     received: usize,
@@ -73,7 +74,7 @@ impl Connections {
         // Polling several sockets would take longer than asking epoll.
         let polls = reactor.is_polling() && self.open.len() == 1;
         while let Some(connection) = self.open.get_mut(index) {
-            if !(polls || connection.has_more || reactor.is_ready(&connection.watch)) {
+            if !(polls || connection.is_due(reactor)) {
                 index += 1;
                 continue;
             }
@@ -100,10 +101,11 @@ impl Connections {
     }
 
     /// Sends what `node` has to send, and closes the connections that it does not need.
-    pub fn send(&mut self, node: &mut Node) {
+    pub fn send(&mut self, reactor: &mut Reactor, node: &mut Node) {
         for index in (0..self.open.len()).rev() {
             let connection = &mut self.open[index];
-            if connection.link.is_some_and(|link| !node.is_connected(link) || connection.send(link, node).is_err()) {
+            let Some(link) = connection.link else { continue };
+            if !node.is_connected(link) || connection.review(reactor).and_then(|()| connection.send(link, node)).is_err() {
                 self.close(index, node);
             }
         }
@@ -157,7 +159,7 @@ impl Connections {
         // Without a watch it is closed, and the member dials again.
         if let Ok(watch) = reactor.watch(stream.as_fd(), Interest::READ) {
             let (input, output) = Default::default();
-            self.open.push(Connection { link, stream, watch, input, received: 0, output, sent: 0, has_more: true });
+            self.open.push(Connection { link, stream, watch, device_watch: None, input, received: 0, output, sent: 0, has_more: true });
             link.into_iter().for_each(|link| node.connected(link));
         }
     }
@@ -165,11 +167,28 @@ impl Connections {
     fn close(&mut self, index: usize, node: &mut Node) {
         let connection = self.open.remove(index);
         connection.watch.end(connection.stream.as_fd());
+        connection.device_watch.zip(connection.stream.device()).into_iter().for_each(|(watch, device)| watch.end(device));
         connection.link.into_iter().for_each(|link| node.disconnected(link));
     }
 }
 
 impl Connection {
+    fn is_due(&self, reactor: &Reactor) -> bool {
+        self.has_more
+            || self.device_watch.iter().chain([&self.watch]).any(|watch| reactor.is_ready(watch))
+            || self.stream.deadline().is_some_and(|deadline| deadline <= reactor.now())
+    }
+
+    /// Makes the reactor wait for the stream's RDMA device too.
+    fn review(&mut self, reactor: &mut Reactor) -> io::Result<()> {
+        self.stream.review()?;
+        if let (None, Some(device)) = (&self.device_watch, self.stream.device()) {
+            self.device_watch = Some(reactor.watch(device, Interest::READ)?);
+        }
+        self.stream.deadline().into_iter().for_each(|deadline| reactor.wake_at(deadline));
+        Ok(())
+    }
+
     /// Appends the whole packets that have arrived, also those before an error.
     fn receive(&mut self, packets: &mut Vec<Packet>) -> io::Result<()> {
         for _ in 0..RECEIVES_MAX {

@@ -190,7 +190,7 @@ impl Resolver for RangeLoop {
             node.roster().members.iter().for_each(|peer| self.connections.network().note_member(peer));
             *noted = node.roster().newest;
         }
-        self.connections.send(node);
+        self.connections.send(reactor, node);
         node.settle(memory);
         self.connections.dial(reactor, node, *own);
         self.huge_fetches.iter_mut().for_each(|fetches| fetches.advance(reactor, memory));

@@ -7,7 +7,6 @@ use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use weft_page_io::duplex::Duplex;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::readiness::Waker;
@@ -19,8 +18,10 @@ use crate::{Encryption, Identity, Keyring};
 /// Most connections that wait to be taken: two from each member of a range. The dialer of a further one tries again.
 const ACCEPTED_MAX: usize = 128;
 
+/// The TCP part of a [`Duplex`](weft_page_io::duplex::Duplex), with the same methods.
 pub(crate) struct DuplexStream {
     stream: BaseStream,
+    peer: String,
     encryption: Arc<Encryption>,
     keyring: Arc<Keyring>,
     /// The serial number of the secret that the peer has proved.
@@ -28,8 +29,13 @@ pub(crate) struct DuplexStream {
 }
 
 impl DuplexStream {
-    pub fn new(stream: BaseStream, identity: &Identity, proved: u64) -> Self {
-        Self { stream, encryption: Arc::clone(&identity.encryption), keyring: Arc::clone(&identity.keyring), proved }
+    pub fn new(stream: BaseStream, peer: String, identity: &Identity, proved: u64) -> Self {
+        Self { stream, peer, encryption: Arc::clone(&identity.encryption), keyring: Arc::clone(&identity.keyring), proved }
+    }
+
+    /// The name in the peer's hello.
+    pub fn peer(&self) -> &str {
+        &self.peer
     }
 
     fn check_protection(&self) -> io::Result<()> {
@@ -38,10 +44,8 @@ impl DuplexStream {
         }
         Ok(())
     }
-}
 
-impl Duplex for DuplexStream {
-    fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.check_protection()?;
         if bytes.is_empty() {
             return self.stream.flush(Wait::No).map(|()| 0);
@@ -49,17 +53,17 @@ impl Duplex for DuplexStream {
         self.stream.send(&[Span::of_const(bytes)], Wait::No)
     }
 
-    fn receive(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    pub fn receive(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.check_protection()?;
         let count = self.stream.receive(&[Span::of(into)], Wait::No)?;
         if count == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(count) }
     }
 
-    fn is_unflushed(&self) -> bool {
+    pub fn is_unflushed(&self) -> bool {
         self.stream.is_unflushed()
     }
 
-    fn is_drained(&self) -> bool {
+    pub fn is_drained(&self) -> bool {
         self.stream.is_drained()
     }
 }
@@ -81,7 +85,7 @@ impl Drop for DuplexStream {
 #[derive(Default)]
 pub struct DuplexQueue {
     waker: OnceLock<Arc<Waker>>,
-    accepted: Mutex<Vec<Box<dyn Duplex>>>,
+    accepted: Mutex<Vec<DuplexStream>>,
 }
 
 impl DuplexQueue {
@@ -96,12 +100,12 @@ impl DuplexQueue {
     pub(crate) fn put(&self, stream: DuplexStream) {
         let mut accepted = self.accepted.lock_unpoisoned();
         if accepted.len() < ACCEPTED_MAX {
-            accepted.push(Box::new(stream));
+            accepted.push(stream);
         }
         self.waker.get().into_iter().for_each(|waker| waker.wake());
     }
 
-    pub(crate) fn take(&self) -> Vec<Box<dyn Duplex>> {
+    pub(crate) fn take(&self) -> Vec<DuplexStream> {
         std::mem::take(&mut self.accepted.lock_unpoisoned())
     }
 }

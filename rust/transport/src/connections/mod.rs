@@ -1,7 +1,7 @@
 //! The client's side of the wire: connections to one peer, from the socket up.
 //!
 //! ```text
-//! upgrade             a faster transport beside TCP
+//! upgrade             a faster transport beside TCP           staged_duplex: a duplex with RDMA beside it
 //! lane                requests of a thread that waits          nonblocking_lane: of a thread that never does
 //! nonblocking_tcp     frames and replies; pending_requests     tls, checksummed_stream: protect the bytes
 //! tcp_connect,                                                 duplex: packets in both directions, for shared ranges
@@ -23,6 +23,7 @@ pub(crate) mod record_buffers;
 pub(crate) mod retry;
 pub(crate) mod round_trip_tiers;
 pub(crate) mod spans;
+pub(crate) mod staged_duplex;
 pub(crate) mod stream;
 pub(crate) mod tcp_answers;
 pub(crate) mod tcp_connect;

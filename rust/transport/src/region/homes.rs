@@ -116,6 +116,11 @@ impl Homes {
         Ok((address, changing.upgrades[lender].clone()))
     }
 
+    /// The upgrade for connections to a lender.
+    pub fn upgrade(&self, lender: usize) -> Option<Arc<dyn Upgrade>> {
+        self.changing.read_unpoisoned().upgrades[lender].clone()
+    }
+
     /// The name of an extent's lender.
     pub fn name_of(&self, extent: usize) -> Arc<str> {
         Arc::clone(&self.lenders[self.extents[extent].lender])

@@ -9,6 +9,7 @@ use weft_sys::readiness::Waker;
 use weft_wire::{Code, FEATURE_DUPLEX};
 
 use crate::connections::duplex::{DuplexQueue, DuplexStream};
+use crate::connections::staged_duplex::StagedDuplex;
 use crate::region::homes::Homes;
 use crate::{ClaimedSource, Server, TcpLane, TransportError};
 
@@ -22,6 +23,13 @@ impl RangeNetwork {
     /// It connects with the identity of `source`.
     pub fn new(server: &Server, source: &ClaimedSource) -> Self {
         Self { homes: Arc::clone(&source.homes), accepted: server.duplexes() }
+    }
+
+    /// Gives a connection the upgrade that the pages of `set_owner` use. A pager's name is its node's number.
+    fn with_upgrade(&self, stream: DuplexStream) -> Box<dyn Duplex> {
+        let homes = Arc::clone(&self.homes);
+        let node = stream.peer().parse().ok().filter(|node| *node < homes.lenders.len());
+        Box::new(StagedDuplex::new(stream, Box::new(move || homes.upgrade(node?))))
     }
 }
 
@@ -47,7 +55,7 @@ impl Network for RangeNetwork {
             }
             Ok(lane) => {
                 let (stream, proved) = lane.connection.into_stream();
-                Ok(Box::new(DuplexStream::new(stream, identity, proved)))
+                Ok(self.with_upgrade(DuplexStream::new(stream, peer.node.to_string(), identity, proved)))
             }
             Err(TransportError::Unreachable { cause, .. }) if cause.kind() == ErrorKind::ConnectionRefused => {
                 Err(dead())
@@ -65,7 +73,7 @@ impl Network for RangeNetwork {
     }
 
     fn accepted(&self) -> Vec<Box<dyn Duplex>> {
-        self.accepted.take()
+        self.accepted.take().into_iter().map(|stream| self.with_upgrade(stream)).collect()
     }
 
     fn note_member(&self, peer: &Peer) {

@@ -181,7 +181,8 @@ impl Connection {
 
     /// Leaves such a connection to the pager.
     pub fn hand_over(self, shared: &Shared) {
-        shared.duplexes.put(DuplexStream::new(self.stream.base, &shared.identity, self.session.secret_serial()));
+        let peer = self.session.peer_name().to_owned();
+        shared.duplexes.put(DuplexStream::new(self.stream.base, peer, &shared.identity, self.session.secret_serial()));
     }
 
     /// Whether a frame or an answer is in progress.

@@ -101,6 +101,11 @@ impl Session {
         matches!(self.stage, Stage::Known(_))
     }
 
+    /// The name of the peer, which is empty until it has proved the secret.
+    pub fn peer_name(&self) -> &str {
+        if let Stage::Known(peer) = &self.stage { &peer.name } else { "" }
+    }
+
     /// Whether no hello was answered yet.
     pub fn is_fresh(&self) -> bool {
         matches!(self.stage, Stage::Fresh)
