@@ -27,6 +27,15 @@ def test_mock_layer_ignores_celestia_variables() -> None:
     assert read_layer_settings({**MOCK, "DA_RPC_URL": "", "DA_NETWORK": "mainnet"}).primary == MockSettings()
 
 
+def test_validators_need_only_addresses() -> None:
+    listed = f"10.0.0.1:9000, https://a.example, https://b.example#{KEY}, localhost:2"
+    quorum = read_layer_settings({**QUORUM, "QUORUM_VALIDATORS": listed}).secondary
+    assert [one.url for one in quorum.validators if one.can_be_impersonated] == [
+        "http://10.0.0.1:9000",
+        "https://a.example",
+    ]
+
+
 def test_celestia_defaults_match_original_service() -> None:
     settings = read_layer_settings(CELESTIA).primary
     assert isinstance(settings, CelestiaSettings)
@@ -114,7 +123,6 @@ def test_disabled_fallback_is_not_read() -> None:
         ({"ENABLE_FALLBACK": "true", "FALLBACK_DA_TYPE": "emergency"}, "ENABLE_FALLBACK"),
         ({**MOCK, "ENABLE_FALLBACK": "true", "FALLBACK_DA_TYPE": "emergency"}, "EMERGENCY_DA_URL"),
         ({**QUORUM, "QUORUM_VALIDATORS": ""}, "QUORUM_VALIDATORS"),
-        ({**QUORUM, "QUORUM_VALIDATORS": "https://far.example:1"}, "QUORUM_VALIDATORS"),
         ({**QUORUM, "QUORUM_VALIDATORS": "https://a:1#abcd"}, "QUORUM_VALIDATORS"),
         ({**QUORUM, "QUORUM_VALIDATORS": f"https://a:1#{KEY},https://b:1#{KEY}"}, "QUORUM_VALIDATORS"),
         ({**QUORUM, "QUORUM_VALIDATORS": "127.0.0.1:2,http://127.0.0.1:2/"}, "QUORUM_VALIDATORS"),

@@ -10,7 +10,7 @@
     WEFT_DA_GAS_PRICE              the price per unit of gas, in utia; without it the node decides
     ENABLE_FALLBACK                true: use the following layers if the primary fails
     FALLBACK_DA_TYPE               none, quorum, emergency, or quorum,emergency
-    QUORUM_VALIDATORS              https://host:port#PUBLIC_KEY, separated by commas
+    QUORUM_VALIDATORS              host:port or URL, each with an optional #PUBLIC_KEY, separated by commas
     QUORUM_THRESHOLD               the percentage of validators that must sign
     QUORUM_SIGNATURE_TIMEOUT_MS    how long signatures are collected
     WEFT_QUORUM_TOKEN              the bearer token for the validators
@@ -68,10 +68,15 @@ class CelestiaSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ValidatorSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A validator's URL and public key. Without a key, which only loopback allows, the first answer's key is used."""
+    """A validator's URL and public key. Without a key, the first answer's key is used."""
 
     url: str
     public_key: bytes | None
+
+    @property
+    def can_be_impersonated(self) -> bool:
+        """Whether another machine could answer first, and then sign in its place."""
+        return self.public_key is None and not is_loopback(urlsplit(self.url).hostname or "")
 
 
 class QuorumSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -196,12 +201,6 @@ def _validator(entry: str, variable: str) -> ValidatorSettings:
     address, _, digits = entry.partition("#")
     url = _url(address if "://" in address else f"http://{address}", variable)
     if not digits:
-        if not is_loopback(urlsplit(url).hostname or ""):
-            raise Misconfigured(
-                f"{variable} lists {url} without its key, so any server at that address could sign for it; use "
-                f"{url}#PUBLIC_KEY with the key that `weft witness validator` prints when it starts",
-                variable=variable,
-            )
         return ValidatorSettings(url=url, public_key=None)
     try:
         key = bytes.fromhex(digits)

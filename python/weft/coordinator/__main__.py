@@ -178,6 +178,13 @@ async def _serve(
         )
     if isinstance(layers.get(Role.PRIMARY), MemoryLayer):
         log.warning("the primary layer is in memory and loses everything when this process exits (USE_MOCK_DA)")
+    for validator in configured.secondary.validators if configured.secondary is not None else ():
+        if validator.can_be_impersonated:
+            log.warning(
+                "QUORUM_VALIDATORS has a validator without its key, so the first server that answers there is trusted; "
+                "append #PUBLIC_KEY, which `weft witness validator` prints when it starts",
+                url=validator.url,
+            )
     coordinator = _assemble(settings, limits, opened, layers, keys, machine_key, listener.getsockname()[1], clock, log)
     try:
         await check_layers(layers)

@@ -1,7 +1,7 @@
 """One validator of the quorum layer. Its answers count only with a valid signature.
 
-A validator is identified by its key. If the settings name a key, no other is accepted. Without one, which is possible
-only on loopback, the first key that the validator shows is trusted until this process ends.
+A validator is identified by its key. If the settings name a key, no other is accepted. Without one, the first key
+that the validator shows is trusted until this process ends.
 """
 
 from typing import NamedTuple
