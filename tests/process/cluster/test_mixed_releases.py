@@ -6,6 +6,7 @@ This side compresses whatever the link, so that a peer that cannot read it would
 
 import re
 import secrets
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -196,3 +197,42 @@ def test_rolling_upgrade_from_0_3_under_its_programs(tmp_path, release_0_3):
 @pytest.fixture
 def release_0_3():
     return python_of("02248c6c")
+
+
+_FILL_POOL = """
+import itertools, weft
+cluster = weft.connect()
+try:
+    for number in itertools.count():
+        cluster.array(f"x{number}", 1 << 20, "u1")[:] = number + 1
+except MemoryError:
+    print(number)
+"""
+_CHECK_POOL = """
+import sys, weft
+cluster = weft.connect()
+assert all((cluster.array(f"x{number}")[:] == number + 1).all() for number in range(int(sys.argv[1])))
+"""
+
+
+@pytest.mark.timeout(600, func_only=True)
+def test_full_pool_of_0_4_is_upgraded_under_a_job(tmp_path, release_0_4):
+    python, earlier = str(release_0_4), str(release_0_4.with_name("weft"))
+    with machines(tmp_path, "ada", "bob", "cyd") as three:
+        invitation = re.search(r"--join (\S+)", three[0].run(earlier, "up", "--lend", "64MiB"))[1]
+        for machine in three[1:]:
+            machine.run(earlier, "up", "--lend", "64MiB", "--join", invitation)
+        job = (earlier, "run", "--local", "32MiB", "--remote", "96MiB", "--", python)
+        with three[2].start(*job, str(PROGRAMS / "steady_load.py"), "job", "job", "48") as paged:
+            rounds = three[2].home / "job.rounds"
+            wait_until(rounds.exists)
+            arrays = three[1].run(python, "-c", _FILL_POOL).strip()
+            for machine in three:
+                machine.run("weft", "up", "--restart")
+                goal = rounds.stat().st_size + 20
+                wait_until(lambda goal=goal: rounds.stat().st_size >= goal)
+            for version in (python, sys.executable):
+                three[0].run(version, "-c", _CHECK_POOL, arrays)
+            status = three[0].run("weft", "status", "--json")
+        assert (paged.returncode, int(arrays) > 20) == (0, True)
+        assert set(re.findall(r'"version": ?"([^"]+)"', status)) == {weft.__version__}
