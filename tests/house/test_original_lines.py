@@ -25,4 +25,5 @@ def test_every_line_has_its_test() -> None:
 
 
 def test_every_unsupported_line_has_a_reason() -> None:
-    assert not [what for status, what, reason in ROWS if status == "N" and len(reason.split()) < 5]
+    allowed = re.compile(r"(impossible|released|source):( \S+){5,}")
+    assert not [what for status, what, reason in ROWS if status == "N" and not allowed.fullmatch(reason)]
