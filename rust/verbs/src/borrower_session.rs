@@ -102,13 +102,15 @@ impl Connector {
     /// It is on another one.
     pub fn check_device(&self, side: &Remote) -> Result<(), VerbsError> {
         match self.expected {
-            Some(expected) if (expected.gid, expected.lid) != (side.gid, side.lid) => Err(VerbsError::Unavailable(format!(
-                "its endpoint record has GID {} and LID {}, but it reports {} and {}",
-                gid_text(&expected.gid),
-                expected.lid,
-                gid_text(&side.gid),
-                side.lid
-            ))),
+            Some(expected) if (expected.gid, expected.lid) != (side.gid, side.lid) => {
+                Err(VerbsError::Unavailable(format!(
+                    "its endpoint record has GID {} and LID {}, but it reports {} and {}",
+                    gid_text(&expected.gid),
+                    expected.lid,
+                    gid_text(&side.gid),
+                    side.lid
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -143,11 +145,7 @@ pub struct Session {
 
 impl Session {
     /// Exchanges queue pairs and reads the beacon, so that a path is only used once it has carried bytes.
-    fn connect(
-        tcp: &mut dyn Lane,
-        connector: &Connector,
-        deadline: Instant,
-    ) -> Result<Self, PathError> {
+    fn connect(tcp: &mut dyn Lane, connector: &Connector, deadline: Instant) -> Result<Self, PathError> {
         let mut path = Path::new(&connector.rail, connector.spin)?;
         let answer = ask_lender(
             tcp,

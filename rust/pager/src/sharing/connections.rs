@@ -105,7 +105,9 @@ impl Connections {
         for index in (0..self.open.len()).rev() {
             let connection = &mut self.open[index];
             let Some(link) = connection.link else { continue };
-            if !node.is_connected(link) || connection.review(reactor).and_then(|()| connection.send(link, node)).is_err() {
+            if !node.is_connected(link)
+                || connection.review(reactor).and_then(|()| connection.send(link, node)).is_err()
+            {
                 self.close(index, node);
             }
         }
@@ -159,7 +161,17 @@ impl Connections {
         // Without a watch it is closed, and the member dials again.
         if let Ok(watch) = reactor.watch(stream.as_fd(), Interest::READ) {
             let (input, output) = Default::default();
-            self.open.push(Connection { link, stream, watch, device_watch: None, input, received: 0, output, sent: 0, has_more: true });
+            self.open.push(Connection {
+                link,
+                stream,
+                watch,
+                device_watch: None,
+                input,
+                received: 0,
+                output,
+                sent: 0,
+                has_more: true,
+            });
             link.into_iter().for_each(|link| node.connected(link));
         }
     }
@@ -167,7 +179,11 @@ impl Connections {
     fn close(&mut self, index: usize, node: &mut Node) {
         let connection = self.open.remove(index);
         connection.watch.end(connection.stream.as_fd());
-        connection.device_watch.zip(connection.stream.device()).into_iter().for_each(|(watch, device)| watch.end(device));
+        connection
+            .device_watch
+            .zip(connection.stream.device())
+            .into_iter()
+            .for_each(|(watch, device)| watch.end(device));
         connection.link.into_iter().for_each(|link| node.disconnected(link));
     }
 }

@@ -30,7 +30,13 @@ pub(crate) struct DuplexStream {
 
 impl DuplexStream {
     pub fn new(stream: BaseStream, peer: String, identity: &Identity, proved: u64) -> Self {
-        Self { stream, peer, encryption: Arc::clone(&identity.encryption), keyring: Arc::clone(&identity.keyring), proved }
+        Self {
+            stream,
+            peer,
+            encryption: Arc::clone(&identity.encryption),
+            keyring: Arc::clone(&identity.keyring),
+            proved,
+        }
     }
 
     /// The name in the peer's hello.

@@ -181,7 +181,8 @@ impl StagedDuplex {
                     rest[..count].copy_from_slice(&input[*start..][..count]);
                     *start += count;
                     done += count;
-                    self.incoming = if count < length { Incoming::Inline(length - count) } else { Incoming::NextRecord };
+                    self.incoming =
+                        if count < length { Incoming::Inline(length - count) } else { Incoming::NextRecord };
                 }
                 Incoming::Read(bytes) => {
                     let count = bytes.len().min(rest.len());
