@@ -215,6 +215,12 @@ assert all((cluster.array(f"x{number}")[:] == number + 1).all() for number in ra
 """
 
 
+def folders_of_servers(machine) -> set[Path]:
+    """Where the Pythons of a machine's node and coordinator are installed."""
+    listed = machine.run("sh", "-c", r"pgrep --ns $$ --nslist net --list-full --full ' weft\.(agent|coordinator)'")
+    return {Path(line.split()[1]).parent for line in listed.splitlines()}
+
+
 @pytest.mark.timeout(600, func_only=True)
 def test_full_pool_of_0_4_is_upgraded_under_a_job(tmp_path, release_0_4):
     python, earlier = str(release_0_4), str(release_0_4.with_name("weft"))
@@ -228,11 +234,11 @@ def test_full_pool_of_0_4_is_upgraded_under_a_job(tmp_path, release_0_4):
             wait_until(rounds.exists)
             arrays = three[1].run(python, "-c", _FILL_POOL).strip()
             for machine in three:
+                assert folders_of_servers(machine) == {release_0_4.parent}
                 machine.run("weft", "up", "--restart")
+                wait_until(lambda machine=machine: folders_of_servers(machine) == {Path(sys.executable).parent})
                 goal = rounds.stat().st_size + 20
                 wait_until(lambda goal=goal: rounds.stat().st_size >= goal)
             for version in (python, sys.executable):
                 three[0].run(version, "-c", _CHECK_POOL, arrays)
-            status = three[0].run("weft", "status", "--json")
         assert (paged.returncode, int(arrays) > 20) == (0, True)
-        assert set(re.findall(r'"version": ?"([^"]+)"', status)) == {weft.__version__}
