@@ -34,7 +34,7 @@ from weft.client.shared_range import RangeMember, Sharing, SharingChoice
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import FaultStats, Lender, PageOwner, Pager, RdmaRecord, Remote, prepare_rdma
-from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
+from weft.dataplane.rdma import OFF, RDMA_CHECK_MS, report_rdma
 from weft.model.constants import PAGE_BYTES, PORT_FIRST, PORT_LAST
 from weft.model.errors import (
     BadArgument,
@@ -254,6 +254,8 @@ class PagerHandle:
 
     def _check_rdma(self) -> None:
         """Stop using a device that has failed, and now and then look for a new one."""
+        for sentence in dict.fromkeys((report_rdma() or {}).get("said", ())):
+            _log.info("node %d: %s", self.node_id, sentence)
         if (trouble := self._lender.rdma_trouble) is not None:
             _log.warning("node %d falls back to TCP: %s", self.node_id, trouble)
             self._lender.drop_rdma()

@@ -89,9 +89,13 @@ impl Connector {
         self.rail.log(format!("{peer} is reached over TCP: {error}"));
     }
 
-    /// Records and logs that a new queue pair has carried bytes.
-    pub fn succeeded(&self, peer: &str) {
+    /// Makes the pause after the next failure short again.
+    pub fn reset_backoff(&self) {
         self.backoff.lock_unpoisoned().succeeded();
+    }
+
+    /// Records and logs that a new queue pair has carried bytes.
+    pub fn upgraded(&self, peer: &str) {
         self.rail.counters.upgrades.fetch_add(1, Ordering::Relaxed);
         self.rail.log(format!("{peer} is reached over RDMA ({})", self.rail.device().name()));
     }
@@ -124,7 +128,10 @@ impl Connector {
         let result = Session::connect(tcp, self, deadline);
         let peer = &tcp.peer().name;
         match &result {
-            Ok(_) => self.succeeded(peer),
+            Ok(_) => {
+                self.reset_backoff();
+                self.upgraded(peer);
+            }
             Err(PathError::Path(error)) => self.failed(peer, error),
             // The lender's RDMA thread may hang in its device, while its TCP works.
             Err(PathError::Lane(error)) => self.failed(peer, error),

@@ -7,16 +7,19 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
-use weft_sys::memory::{Mapping, Span};
+use weft_sys::memory::Span;
 use weft_transport::{STAGED_BYTES_MAX, STAGING_BYTES, Staging};
 
 use crate::borrower_session::Connector;
 use crate::connection_messages::Ring;
 use crate::ffi::{Access, Bounds, CompletionQueue, MemoryRegion, QueuePair, Verb, Work};
-use crate::{Rail, Status, VerbsError};
+use crate::{Status, VerbsError};
 
-/// How long a read may take. The rest of a fault's five seconds is for fetching its page over TCP.
-const READ_MAX: Duration = Duration::from_secs(2);
+/// How long the read of a page may take. One fault can wait for several connections in turn, and a false alarm costs only some
+/// seconds on TCP.
+const READ_MAX: Duration = Duration::from_millis(250);
+/// The same for the test, which nothing waits for.
+const TEST_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct RdmaStaging {
     // Dropped in this order: the queue pair before the memory that it uses.
@@ -42,8 +45,8 @@ impl RdmaStaging {
         Ok(Self {
             queue_pair: QueuePair::new(rail.domain(), &completions, bounds, rail.sequence()?)?,
             completions,
-            ring: registered(rail, STAGING_BYTES, Access::RemoteRead)?,
-            landing: registered(rail, STAGED_BYTES_MAX, Access::Local)?,
+            ring: MemoryRegion::allocate(rail.domain(), STAGING_BYTES, Access::RemoteRead)?,
+            landing: MemoryRegion::allocate(rail.domain(), STAGED_BYTES_MAX, Access::Local)?,
             connector: Arc::clone(connector),
             peer: peer.to_owned(),
             peer_ring: None,
@@ -76,8 +79,9 @@ impl RdmaStaging {
         }
         if std::mem::replace(&mut self.is_tested, true) {
             self.connector.rail.counters.read_bytes.fetch_add(length as u64, Ordering::Relaxed);
+            self.connector.reset_backoff();
         } else {
-            self.connector.succeeded(&self.peer);
+            self.connector.upgraded(&self.peer);
         }
         Ok(self.landing.span().part(0, length))
     }
@@ -110,7 +114,7 @@ impl Staging for RdmaStaging {
             };
             let verb = Verb::Read { address: ring.address.wrapping_add(offset as u64), key: ring.key };
             end.queue_pair.post(&Work { id: 0, verb, memory: &end.landing, offset: 0, length })?;
-            end.read = Some((length, clock::now() + READ_MAX));
+            end.read = Some((length, clock::now() + if end.is_tested { READ_MAX } else { TEST_MAX }));
             Ok(())
         })
     }
@@ -134,13 +138,4 @@ impl Drop for RdmaStaging {
     fn drop(&mut self) {
         self.queue_pair.fail();
     }
-}
-
-fn registered(rail: &Rail, length: usize, access: Access) -> Result<MemoryRegion, VerbsError> {
-    let memory = Mapping::anonymous(length, true)
-        .map_err(|cause| VerbsError::Call { doing: "mapping memory for a queue pair", cause })?;
-    let span = memory.span();
-    // A registration for reading could otherwise pin the kernel's page of zeros, and miss all later writes.
-    weft_transport::zero(span);
-    MemoryRegion::register(rail.domain(), span, access, Arc::new(memory))
 }

@@ -5,7 +5,7 @@
 //! a [`Kind`], a length of four bytes, and for `Inline` and `Offer` that many bytes.
 //!
 //! The awkward questions:
-//! * What if the devices cannot reach each other? Nothing is staged until the peer has read one byte as a test.
+//! * What if the devices cannot reach each other? Nothing is staged until the peer has read the ring once as a test.
 //! * What if the ring is full? The bytes go inline. So no end waits for the other, and they cannot deadlock.
 //! * What if a read fails? The connection ends. The range sends its frames again on the next one, which stays on TCP for a while.
 
@@ -27,6 +27,8 @@ pub const STAGED_BYTES_MAX: usize = 256 << 10;
 pub const STAGING_BYTES: usize = 9 * STAGED_BYTES_MAX;
 /// A shorter write has no page in it.
 const STAGED_BYTES_MIN: usize = weft_wire::PAGE_BYTES as usize;
+/// Several packets of the largest size, because a path with too small an MTU still carries short ones.
+const TEST_BYTES: usize = 16 << 10;
 const OFFER_BYTES_MAX: usize = 128;
 const HEADER_BYTES: usize = 5;
 
@@ -162,7 +164,7 @@ impl StagedDuplex {
                 *start += length;
                 self.connect_if_offered()?;
             }
-            Kind::Connected => self.staging()?.start_read(0, 1)?,
+            Kind::Connected => self.staging()?.start_read(0, TEST_BYTES)?,
             Kind::Readable if self.staged == 0 => self.room = STAGING_BYTES,
             _ => return Err(malformed()),
         }

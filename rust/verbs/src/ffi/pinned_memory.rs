@@ -2,13 +2,13 @@
 //!
 //! Pinning asks the kernel for every page of a range. If a pager provides missing pages, that would fetch the whole
 //! range, or wait for ever on the very transport that requested it. Such memory is refused here, the only place that
-//! registers memory, by asking the kernel about the range. Only pages that the pager need not fetch are exempt.
+//! registers memory, by asking the kernel about the range. Only new memory, and pages that the pager need not fetch, are exempt.
 
 use std::any::Any;
 use std::ffi::c_int;
 use std::sync::Arc;
 
-use weft_sys::memory::Span;
+use weft_sys::memory::{Mapping, Span};
 
 use super::c_structures::*;
 use super::device::Domain;
@@ -75,6 +75,20 @@ impl MemoryRegion {
             Err(cause) => return Err(VerbsError::Call { doing: "querying a memory range", cause }),
         }
         Self::pin(domain, span, access, keep)
+    }
+
+    /// Maps and registers `length` bytes of whole pages. Unlike [`register`](Self::register), it takes no longer in a large process.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn allocate(domain: &Arc<Domain>, length: usize, access: Access) -> Result<Self, VerbsError> {
+        // After a fork, older kernels would give the parent a copy of each page that it writes, and the device the original.
+        let memory = Mapping::anonymous(length, true)
+            .and_then(|memory| memory.keep_from_children().map(|()| memory))
+            .map_err(|cause| VerbsError::Call { doing: "mapping memory for a queue pair", cause })?;
+        // A registration for reading could otherwise pin the kernel's page of zeros, and miss all later writes.
+        weft_transport::zero(memory.span());
+        Self::pin(domain, memory.span(), access, Arc::new(memory))
     }
 
     /// Registers pages of a pager's window for reading. They must be this process's own, so that none is fetched, and
