@@ -5,7 +5,7 @@ import secrets
 
 import pytest
 
-from harness.journal_servers import PostgresServer
+from harness.journal_servers import PostgresServer, find_postgres
 from harness.network import machines, set_connected
 from harness.waiting import wait_until
 
@@ -46,12 +46,33 @@ def test_removed_coordinator_gets_no_secret_and_returns_as_a_coordinator(site):
     wait_until(lambda: "is running on a removed machine" in site.weft(ada, "status"))
     site.weft(cyd, "down")
     assert "an operator has removed node cyd" in site.weft(cyd, "up --name other")
-    assert "locked out" not in site.weft(ada, "secret rotate --yes")
+    rotated = site.weft(ada, "secret rotate --yes")
+    assert "locked out" not in rotated
+    assert "replace the journal's credentials" in rotated
     new = site.weft(ada, "secret show").strip()
     assert [site.weft(one, "secret show").strip() for one in (site.bob, cyd)] == [new, site.secret]
     site.weft(cyd, "down")
     site.weft(cyd, f"up --join {new}@{ada.address}")
     wait_until(lambda: site.roles()[2:] == [("follower", "other")])
+
+
+def test_restart_applies_a_new_login_to_the_journal(site):
+    def sql(statement):
+        site.ada.run(str(find_postgres() / "psql"), site.database.url, "--command", statement)
+
+    def login(user):
+        return "WEFT_JOURNAL=" + site.database.url.replace("weft@", f"{user}@")
+
+    sql("CREATE ROLE second LOGIN IN ROLE weft")
+    assert "was started again" in site.weft(site.bob, "up --restart", login("mistyped"), status=1)
+    assert "`weft up --restart` applies" in site.weft(site.bob, "up", login("second"))
+
+    # Even if the old login is revoked first.
+    sql("ALTER ROLE weft NOLOGIN; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()")
+    for machine in (site.ada, site.bob):
+        site.weft(machine, "up --restart", login("second"))
+    site.weft(site.ada, "up --restart", "WEFT_JOURNAL=")  # It keeps the new login.
+    wait_until(lambda: "was removed" in site.weft(site.ada, "node remove cyd", status=None))
 
 
 def test_commands_show_the_writer_and_a_journal_that_is_down(site, tmp_path):

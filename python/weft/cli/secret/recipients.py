@@ -215,6 +215,8 @@ def remaining_steps(status: SecretStatus, recipients: Collection[Recipient]) -> 
             steps["unless it runs on a recipient or has its own token, restart it with the new secret"].add(title(one))
         elif one.status != "removed" and one.key not in removed and title(one) not in receiving:
             steps["locked out; to let it back in, run `weft secret set` there with the new secret"].add(title(one))
+        if one.kind == "coordinator" and one.key not in keys:
+            steps["if it shared the journal, replace the journal's credentials"].add(title(one))
     for address in set(status.committee) - {one.name for one in status.holders}:
         steps["if it has its own log, run `weft secret set` there and on its nodes"].add(f"committee peer {address}")
     return (f"{', '.join(sorted(titles))}: {step}" for step, titles in steps.items())

@@ -81,7 +81,8 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
         settings = structs.replace(settings, coordinator=url)
     if last_used_shared_journal(directory) and role_at(own_url) is None:
         click.echo(
-            f"The coordinator is waiting for its journal, and starts when that responds; see {directory / LOG_FILE}."
+            f"The coordinator is not running yet, and {directory / LOG_FILE} has the cause. If it is waiting for its "
+            "journal, it starts when that responds."
         )
         return
     _warn_if_unreachable(directory, settings.url, name)

@@ -15,6 +15,7 @@ from weft import config
 from weft.cli.failure import CommandFailed
 from weft.config.chain import is_member
 from weft.config.used_journals import last_used_shared_journal
+from weft.model.errors import Misconfigured
 from weft.model.journal_address import JournalKind, parse_journal
 
 
@@ -62,12 +63,30 @@ def variables_of(pid: int) -> dict[str, str]:
     return {name: value for name, _, value in (variable.partition("=") for variable in variables) if name}
 
 
-def warn_of_unapplied_journal(env: Mapping[str, str], pid: int) -> None:
+def is_same_journal(first: str, second: str) -> bool:
+    """Whether two values of WEFT_JOURNAL name one shared journal, whatever their logins and options."""
+    try:
+        one, other = (parse_journal(text, "WEFT_JOURNAL") for text in (first, second))
+    except Misconfigured:
+        return False
+    return one.is_shared and (one.shown, one.name) == (other.shown, other.name)
+
+
+def warn_of_unapplied_journal(env: Mapping[str, str], pid: int, *, restarts: bool) -> None:
     """Warn if the `weft up` that runs as this process was started with another journal than `env` names."""
     with suppress(OSError):
-        if config.text_of(env, "WEFT_JOURNAL") not in ("", config.text_of(variables_of(pid), "WEFT_JOURNAL")):
+        wanted, used = (config.text_of(one, "WEFT_JOURNAL") for one in (env, variables_of(pid)))
+        if wanted in ("", used):
+            return
+        if not is_same_journal(wanted, used):
             click.echo(
                 "weft: this WEFT_JOURNAL is not in use, because Weft was started without it; run `weft down`, then "
                 "`weft up`. An empty journal starts a new cluster, without the existing regions and objects",
+                err=True,
+            )
+        elif not restarts:
+            click.echo(
+                "weft: Weft was started with another login or options for this journal; `weft up --restart` applies "
+                "those of WEFT_JOURNAL",
                 err=True,
             )

@@ -14,11 +14,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
+import click
 from msgspec import Struct, structs
 
 from weft import config
 from weft.cli.failure import CommandFailed
-from weft.cli.up.required_variables import variables_of
+from weft.cli.up.required_variables import is_same_journal, variables_of
 from weft.cli.up.supervisor import Part, Supervisor
 from weft.config.chain import stored_chain
 from weft.model.errors import WeftError
@@ -35,6 +36,7 @@ class _Request(Struct, frozen=True):
     """The new processes run in `python`. Without `everything`, only the node is replaced.
 
     With `coordinator`, only that is stopped, or started with this `path` for its consensus engine.
+    With `everything`, the coordinator gets `journal`, if that is its journal with another login.
     """
 
     python: str
@@ -42,6 +44,7 @@ class _Request(Struct, frozen=True):
     everything: bool
     coordinator: Literal["start", "stop"] | None = None
     path: str = ""
+    journal: str = ""
 
 
 class _Reply(Struct, frozen=True):
@@ -68,7 +71,7 @@ def check_coordinator(pid: int) -> None:
 
 def request_restart(pid: int, lend: str | None, *, everything: bool) -> None:
     """Have the `weft up` with this process id restart its node, or `everything`. Raises CommandFailed."""
-    _request(pid, _Request(sys.executable, lend, everything))
+    _request(pid, _Request(sys.executable, lend, everything, journal=config.text_of(os.environ, "WEFT_JOURNAL")))
 
 
 def request_coordinator(pid: int, action: Literal["start", "stop"]) -> None:
@@ -85,6 +88,12 @@ def _request(pid: int, request: _Request) -> None:
             failure = (reply := channel.receive(_Reply, _RESTART_S)).failure
             if request.coordinator is not None and not reply.knows_chains:
                 failure = "`weft up` is of version 0.4, and cannot change to a chain; run `weft down` first"
+            elif failure is None and request.everything and not reply.knows_chains and _is_new_login(request, pid):
+                click.echo(
+                    "weft: `weft up` is of version 0.4, and keeps the journal's previous login; to change it, run "
+                    "`weft down`, then `weft up`",
+                    err=True,
+                )
     except ConnectionRefusedError:
         failure = (
             "the running Weft is of version 0.3 or earlier, and cannot restart with its memory; run `weft down`, then "
@@ -95,6 +104,11 @@ def _request(pid: int, request: _Request) -> None:
         failure = f"process {pid} did not report the result ({error}); run this as its user, and check `weft status`"
     if failure is not None:
         raise CommandFailed(failure)
+
+
+def _is_new_login(request: _Request, pid: int) -> bool:
+    used = config.text_of(variables_of(pid), "WEFT_JOURNAL")
+    return request.journal != used and is_same_journal(request.journal, used)
 
 
 async def serve_restarts(
@@ -111,15 +125,21 @@ async def serve_restarts(
         if request.coordinator is not None:
             await change_coordinator(request, others)
             return
-        others = others if request.everything else []
+        has_login = is_same_journal(request.journal, config.text_of(os.environ, "WEFT_JOURNAL"))
+        login = (("WEFT_JOURNAL", request.journal),) if has_login else ()
+        others = [part._replace(overrides=login) for part in others if request.everything]
         down = [part for part in others if not supervisor.is_running(part.name)]
         for part in (*down, node):
-            await supervisor.restart(part, stopped)
+            await replace(part)
         if request.lend is not None:
             config.store_machine(directory, structs.replace(settings, lend=request.lend))
         for part in others:
             if part not in down:
-                await supervisor.restart(part, stopped)
+                await replace(part)
+
+    async def replace(part: Part) -> None:
+        await supervisor.restart(part, stopped)
+        os.environ.update(part.overrides)  # Only now, so that a wrong login is undone.
 
     async def change_coordinator(request: _Request, parts: list[Part]) -> None:
         if request.coordinator == "stop":

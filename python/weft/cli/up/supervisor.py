@@ -40,7 +40,7 @@ class Part(NamedTuple):
 
     `waiting` are the lines that it prints while it waits for something that is not there yet. With the argument
     `replacing`, a new process takes over from the running one, which then exits. `variables` are defaults for
-    its environment.
+    its environment, and `overrides` replace what it inherits.
     """
 
     name: str
@@ -50,6 +50,7 @@ class Part(NamedTuple):
     replacing: str | None = None
     python: str = sys.executable
     variables: tuple[tuple[str, str], ...] = ()
+    overrides: tuple[tuple[str, str], ...] = ()
 
 
 class _Child:
@@ -207,7 +208,7 @@ class Supervisor:
         process = await asyncio.create_subprocess_exec(
             part.python,
             *("-P", "-u", "-m", *part.arguments, *more),
-            env={**dict(part.variables), **os.environ},
+            env={**dict(part.variables), **os.environ, **dict(part.overrides)},
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
