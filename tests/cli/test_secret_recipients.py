@@ -108,11 +108,13 @@ def test_force_leaves_out_a_silent_machine_without_choosing_its_clone():
 
 @pytest.mark.parametrize("names", [[], ["ada"]])
 @pytest.mark.parametrize("status", ["removed", "online"], ids=["removed by key", "removed by version 0.4"])
-def test_coordinator_of_a_removed_machine_is_left_out_without_advice(names, status):
+def test_coordinator_of_a_removed_machine_is_left_out_for_good(names, status):
     others = [holder("eve", EVE, status="removed"), coordinator("eve", EVE, status)]
     recipients = chosen(others, names)
     assert [one.key for one in recipients] == [OWN]
-    assert list(remaining_steps(status_of(others), recipients)) == []
+    assert list(remaining_steps(status_of(others), recipients)) == [
+        "coordinator http://eve: if it shared the journal, replace the journal's credentials"
+    ]
 
 
 def test_interrupted_rotation_drops_removed_machines_and_refuses_new_ones():
