@@ -340,13 +340,35 @@ def test_pages_come_by_rdma_until_a_device_fails(start: Start, slot, tmp_path: P
     first = next(firsts)
     await_rdma(second, manager, firsts, 8)
     second(f"fill({first}, 1000), pager.stop()")
-    assert third(f"read_by_rdma({first}, 1000)") >= 0
+    assert third(f"is_filled({first}, 1000)") is True
     assert together(members, "ctypes.CDLL('libibverbs.so.1').weft_fake_violations()") == [0, 0, 0]
+
+
+def test_silent_rdma_paths_fall_back_within_the_deadline(start: Start, slot, tmp_path: Path) -> None:
+    """The last writer waits for each connection's timeout in turn."""
+    (tmp_path / "device").touch()
+    manager, *others = members = start("coherent", 0, 1, 2, 3, slot=slot, size_bytes=8 << 30, flags=SPARSE)
+    firsts = itertools.count(1024, 1024)
+    for other in others:
+        await_rdma(manager, other, firsts, 8)
+        await_rdma(other, manager, firsts, 8)
+    manager("add(1, 0)")
+    together(members, "ctypes.CDLL('libibverbs.so.1').weft_fake_silence(100)")
+    assert sorted(together(others, "add(1, 0)")) == [[2], [3], [4]]
+    assert sum(together(members, "report_rdma()['fallbacks']")) > 0
 
 
 def test_huge_pages_come_by_rdma(start: Start, slot, tmp_path: Path, huge_pages: None) -> None:
     (tmp_path / "device").touch()
-    owner, reader = start("first-touch", 0, 1, slot=slot, **HUGE)
-    wait_until(lambda: reader("report_rdma()['upgrades']"))
+    (owner,) = start("first-touch", 0, slot=slot, **HUGE)
     owner("fill(0, 2048)")
-    assert reader("read_by_rdma(0, 2048)") == 2048 or reader("report_rdma()['fallbacks']")  # On a busy machine.
+
+    def all_come_by_rdma() -> bool:
+        """On a busy machine the fake device may miss its deadline, and some come over TCP."""
+        (reader,) = start("first-touch", 1, slot=slot, **HUGE)
+        wait_until(lambda: reader("report_rdma()['upgrades']"))
+        count = reader("read_by_rdma(0, 2048)")
+        reader.child.kill()
+        return count == 2048
+
+    wait_until(all_come_by_rdma)

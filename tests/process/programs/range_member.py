@@ -52,10 +52,14 @@ def fill(first, count):
     memory[first * PAGE : (first + count) * PAGE] = content(first, count)
 
 
+def is_filled(first, count):
+    return memory[first * PAGE : (first + count) * PAGE] == content(first, count)
+
+
 def read_by_rdma(first, count):
     """Check the pages of a `fill`, and return how many pages' worth of bytes came by RDMA meanwhile."""
     before = (report_rdma() or {}).get("read_bytes", 0)
-    assert memory[first * PAGE : (first + count) * PAGE] == content(first, count)
+    assert is_filled(first, count)
     return ((report_rdma() or {}).get("read_bytes", 0) - before) // PAGE
 
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
-use fake::Fake;
+use fake::{Fake, Fault};
 use weft_sys::lock::MutexExt;
 use weft_verbs::ffi::Table;
 use weft_verbs::ffi::c_structures::*;
@@ -29,6 +29,14 @@ static DEVICES: Mutex<Vec<Fake>> = Mutex::new(Vec::new());
 pub extern "C" fn weft_fake_remove() {
     for device in DEVICES.lock_unpoisoned().drain(..) {
         device.remove();
+    }
+}
+
+/// Makes the next `count` work requests of this process's devices end without a completion.
+#[unsafe(no_mangle)]
+pub extern "C" fn weft_fake_silence(count: c_int) {
+    for device in DEVICES.lock_unpoisoned().iter() {
+        (0..count).for_each(|_| device.inject(0, Fault::Silent));
     }
 }
 
