@@ -104,4 +104,4 @@ for line in sys.stdin:
         result = repr(eval(line))
     except weft.errors.WeftError as error:
         result = f"{type(error).__name__}: {error}"
-    print("=", result, flush=True)
+    print(f"= {result}\n", end="", flush=True)  # One write, so that no message of another thread lands inside it.
