@@ -424,7 +424,7 @@ def test_peer_with_another_plugin_or_none_is_reached_by_tcp(
     ],
 )
 def test_unusable_plugin_is_explained(
-    plugin: StrictPlugin, monkeypatch: pytest.MonkeyPatch, variable: str, value: str, reason: str
+    plugin: StrictPlugin, monkeypatch: pytest.MonkeyPatch, caplog, variable: str, value: str, reason: str
 ) -> None:
     monkeypatch.setenv(variable, value)
     with connected(plugin) as pair:
@@ -433,6 +433,7 @@ def test_unusable_plugin_is_explained(
         status = pair.caller.status()
         assert status.plugin is None
         assert reason in pair.trouble == status.plugin_trouble
+    assert f"the transport tcpx falls back to TCP: {status.plugin_trouble}" in caplog.messages
     finding = check_net_plugin({**os.environ, "WEFT_TRANSPORT": "tcpx"})
     assert finding.state == "limited"
     assert reason in str(finding)

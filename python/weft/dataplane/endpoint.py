@@ -161,7 +161,10 @@ class Endpoint(Closeable):
             connect_timeout_ms=milliseconds_of(connect_timeout, connect_timeout_ms, CONNECT_MS_MAX, "connect_timeout"),
             transport=_checked(transport),
         )
-        return cls(native, name=name, incarnation=incarnation, cluster_id=cluster, gpu=gpu)
+        endpoint = cls(native, name=name, incarnation=incarnation, cluster_id=cluster, gpu=gpu)
+        if transport == "tcpx" and (trouble := endpoint.status().plugin_trouble) is not None:
+            _log.warning("the transport tcpx falls back to TCP: %s", trouble)
+        return endpoint
 
     @classmethod
     def caller(
