@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.servers import Coordinator
 from tests.availability.stages import CLUSTER, NAMESPACE, PUBLISHER, SystemClock
 from weft.availability.archive import Archive
 from weft.availability.circuit_breaker import CircuitBreaker
@@ -163,6 +164,23 @@ def test_consistency_report_finds_and_mends_a_validator(crew: Crew, tmp_path: Pa
         assert await compare(layers, expected) == (1, ())
 
     run_with_http(scenario)
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+def test_coordinator_warns_of_a_remote_validator_without_its_key(crew: Crew, tmp_path: Path, has_key: bool) -> None:
+    _, url = start_witness(crew, "validator", tmp_path / "validator")
+    address = f"0.0.0.0:{port_of(url)}"  # It reaches this machine, but is not a loopback address.
+    coordinator = Coordinator(
+        tmp_path / "coordinator",
+        USE_MOCK_DA="true",
+        ENABLE_FALLBACK="true",
+        FALLBACK_DA_TYPE="quorum",
+        QUORUM_VALIDATORS=f"{address}#{url.partition('#')[2]}" if has_key else address,
+        WEFT_QUORUM_TOKEN=TOKEN.replace(" ", "-"),
+    )
+    coordinator.child.terminate()
+    _, output = coordinator.end()
+    assert ("has a validator without its key" in output) is not has_key, output
 
 
 def test_public_witness_requires_token(tmp_path: Path) -> None:
