@@ -15,8 +15,7 @@ use crate::connection_messages::Ring;
 use crate::ffi::{Access, Bounds, CompletionQueue, MemoryRegion, QueuePair, Verb, Work};
 use crate::{Status, VerbsError};
 
-/// How long the read of a page may take. One fault can wait for several connections in turn, and a false alarm costs only some
-/// seconds on TCP.
+/// How long the read of a page may take. It counts against a fault's deadline, and a false alarm costs only some seconds on TCP.
 const READ_MAX: Duration = Duration::from_millis(250);
 /// The same for the test, which nothing waits for.
 const TEST_MAX: Duration = Duration::from_secs(5);

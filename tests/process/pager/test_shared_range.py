@@ -31,14 +31,16 @@ Start = Callable[..., list[Member]]
 
 @pytest.fixture
 def start(pool: Pool, library: Path) -> Iterator[Start]:
-    """Starts these nodes of a new range of four, in this order. Without a mode, their pagers are not started."""
-    name = secrets.token_hex(4)
+    """Starts these nodes of a new range, in this order. Without a mode, their pagers are not started."""
+    name, started = secrets.token_hex(4), set()
 
     def start(sharing: str | None, *nodes: int, hidden: str = "", slot=None, **memory: int) -> list[Member]:
         settings = {"WEFT_PAGER_RANGE": name} | ({"WEFT_HIDE_KERNEL_FEATURES": hidden} if hidden else {})
         settings |= slot or {}
+        started.update(nodes)
+        total = max(4, len(nodes))
         members = [
-            Member(pool.run("range_member", *arguments(library, node, 4, **memory), **settings)) for node in nodes
+            Member(pool.run("range_member", *arguments(library, node, total, **memory), **settings)) for node in nodes
         ]
         for member in members if sharing else ():
             failure = member(f"start(sharing={sharing!r})")
@@ -47,7 +49,7 @@ def start(pool: Pool, library: Path) -> Iterator[Start]:
         return members
 
     yield start
-    for node in range(4):
+    for node in started.union(range(4)):
         httpx.delete(f"{pool.url}/nodes/{node}")
 
 
@@ -345,17 +347,35 @@ def test_pages_come_by_rdma_until_a_device_fails(start: Start, slot, tmp_path: P
 
 
 def test_silent_rdma_paths_fall_back_within_the_deadline(start: Start, slot, tmp_path: Path) -> None:
-    """The last writer waits for each connection's timeout in turn."""
+    """The last writer would miss its deadline if it waited for each connection's timeout in turn."""
     (tmp_path / "device").touch()
-    manager, *others = members = start("coherent", 0, 1, 2, 3, slot=slot, size_bytes=8 << 30, flags=SPARSE)
+    manager, *others = members = start("coherent", *range(26), slot=slot, size_bytes=8 << 30, flags=SPARSE)
     firsts = itertools.count(1024, 1024)
     for other in others:
         await_rdma(manager, other, firsts, 8)
         await_rdma(other, manager, firsts, 8)
     manager("add(1, 0)")
     together(members, "ctypes.CDLL('libibverbs.so.1').weft_fake_silence(100)")
-    assert sorted(together(others, "add(1, 0)")) == [[2], [3], [4]]
-    assert sum(together(members, "report_rdma()['fallbacks']")) > 0
+    assert sorted(together(others, "add(1, 0)")) == [[count] for count in range(2, 27)]
+
+    def has_fallen_back() -> bool:
+        """A false alarm just before the silence pauses RDMA."""
+        assert [SIGBUS] not in together(members, "add(1, 0)")
+        return any(together(members, "report_rdma()['fallbacks']"))
+
+    wait_until(has_fallen_back)
+
+
+def test_path_that_carries_only_short_packets_is_never_used(start: Start, slot, tmp_path: Path) -> None:
+    (tmp_path / "device").touch()
+    owner, reader = members = start(None, 0, 1, slot=slot)
+    together(members, "ctypes.CDLL('libibverbs.so.1').weft_fake_limit_length(1024)")
+    reader("__import__('logging').basicConfig(level='INFO')")
+    assert [member("start(sharing='first-touch')") for member in members] == [None, None]
+    wait_until(lambda: reader.said("is reached over"))
+    assert reader.said("is reached over TCP: reading a page over RDMA")
+    owner("fill(0, 64)")
+    assert reader("read_by_rdma(0, 64), report_rdma()['upgrades'], report_rdma()['fallbacks']") == (0, 0, 0)
 
 
 def test_huge_pages_come_by_rdma(start: Start, slot, tmp_path: Path, huge_pages: None) -> None:

@@ -8,13 +8,16 @@
 //! * What if the devices cannot reach each other? Nothing is staged until the peer has read the ring once as a test.
 //! * What if the ring is full? The bytes go inline. So no end waits for the other, and they cannot deadlock.
 //! * What if a read fails? The connection ends. The range sends its frames again on the next one, which stays on TCP for a while.
+//! * What if all paths fail silently? A fault that waits for many members would wait for each one's timeout. [`Pause`] prevents that.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::Arc;
-use std::time::Instant;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use weft_page_io::duplex::Duplex;
+use weft_sys::clock;
+use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
 use crate::connections::duplex::DuplexStream;
@@ -31,6 +34,8 @@ const STAGED_BYTES_MIN: usize = weft_wire::PAGE_BYTES as usize;
 const TEST_BYTES: usize = 16 << 10;
 const OFFER_BYTES_MAX: usize = 128;
 const HEADER_BYTES: usize = 5;
+/// Long enough for a page to visit every member of a range.
+const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -46,10 +51,13 @@ enum Kind {
     Connected,
     /// The sender's test has succeeded.
     Readable,
+    /// The receiver must stage nothing for [`PAUSE`].
+    Pause,
 }
 
 /// The kinds by their numbers.
-const KINDS: [Kind; 6] = [Kind::Inline, Kind::Staged, Kind::Freed, Kind::Offer, Kind::Connected, Kind::Readable];
+const KINDS: [Kind; 7] =
+    [Kind::Inline, Kind::Staged, Kind::Freed, Kind::Offer, Kind::Connected, Kind::Readable, Kind::Pause];
 
 /// Where the next bytes of the stream come from.
 #[derive(Clone, Copy)]
@@ -63,9 +71,22 @@ enum Incoming {
 /// Returns the current upgrade for connections to the peer.
 pub(crate) type FindUpgrade = Box<dyn Fn() -> Option<Arc<dyn Upgrade>> + Send>;
 
+/// Until when all connections of a pager avoid RDMA, in both directions. The end of any connection that has used RDMA starts a
+/// pause, because only the reader learns that a read was the cause.
+pub(crate) struct Pause(Mutex<Instant>);
+
+impl Default for Pause {
+    fn default() -> Self {
+        Self(Mutex::new(clock::now()))
+    }
+}
+
 pub(crate) struct StagedDuplex {
     stream: DuplexStream,
     find_upgrade: FindUpgrade,
+    pause: Arc<Pause>,
+    /// The end of the last pause that one end has announced to the other.
+    paused_until: Instant,
     /// This end, and the upgrade that made it.
     staging: Option<(Box<dyn Staging>, Arc<dyn Upgrade>)>,
     /// The peer's offer, until this end has connected to it.
@@ -84,10 +105,12 @@ pub(crate) struct StagedDuplex {
 }
 
 impl StagedDuplex {
-    pub fn new(stream: DuplexStream, find_upgrade: FindUpgrade) -> Self {
+    pub fn new(stream: DuplexStream, find_upgrade: FindUpgrade, pause: Arc<Pause>) -> Self {
         Self {
             stream,
             find_upgrade,
+            pause,
+            paused_until: clock::now(),
             staging: None,
             offer: None,
             staged: 0,
@@ -118,6 +141,15 @@ impl StagedDuplex {
         self.output.clear();
         self.sent = 0;
         Ok(())
+    }
+
+    /// Tells the peer of a new pause, ahead of any request for a page.
+    fn announce_pause(&mut self) {
+        let until = *self.pause.0.lock_unpoisoned();
+        if until > self.paused_until && until > clock::now() {
+            self.paused_until = until;
+            self.put(Kind::Pause, 0, &[]);
+        }
     }
 
     fn connect_if_offered(&mut self) -> io::Result<()> {
@@ -166,6 +198,7 @@ impl StagedDuplex {
             }
             Kind::Connected => self.staging()?.start_read(0, TEST_BYTES)?,
             Kind::Readable if self.staged == 0 => self.room = STAGING_BYTES,
+            Kind::Pause => self.paused_until = clock::now() + PAUSE,
             _ => return Err(malformed()),
         }
         self.input.start += HEADER_BYTES;
@@ -215,8 +248,9 @@ impl Duplex for StagedDuplex {
         if let freed @ 1.. = std::mem::take(&mut self.unreported) {
             self.put(Kind::Freed, freed, &[]);
         }
+        self.announce_pause();
         let mut count = bytes.len().min(STAGED_BYTES_MAX);
-        if count.min(self.room) >= STAGED_BYTES_MIN {
+        if count.min(self.room) >= STAGED_BYTES_MIN && clock::now() >= self.paused_until {
             let offset = (self.staged % STAGING_BYTES as u64) as usize;
             count = count.min(self.room).min(STAGING_BYTES - offset);
             self.staging()?.stage(offset, &bytes[..count]);
@@ -282,6 +316,14 @@ impl Duplex for StagedDuplex {
 impl AsFd for StagedDuplex {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
+    }
+}
+
+impl Drop for StagedDuplex {
+    fn drop(&mut self) {
+        if self.staged > 0 || self.requested > 0 {
+            *self.pause.0.lock_unpoisoned() = clock::now() + PAUSE;
+        }
     }
 }
 

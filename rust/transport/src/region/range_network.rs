@@ -9,7 +9,7 @@ use weft_sys::readiness::Waker;
 use weft_wire::{Code, FEATURE_DUPLEX};
 
 use crate::connections::duplex::{DuplexQueue, DuplexStream};
-use crate::connections::staged_duplex::StagedDuplex;
+use crate::connections::staged_duplex::{Pause, StagedDuplex};
 use crate::region::homes::Homes;
 use crate::{ClaimedSource, Server, TcpLane, TransportError};
 
@@ -17,19 +17,20 @@ use crate::{ClaimedSource, Server, TcpLane, TransportError};
 pub struct RangeNetwork {
     homes: Arc<Homes>,
     accepted: Arc<DuplexQueue>,
+    pause: Arc<Pause>,
 }
 
 impl RangeNetwork {
     /// It connects with the identity of `source`.
     pub fn new(server: &Server, source: &ClaimedSource) -> Self {
-        Self { homes: Arc::clone(&source.homes), accepted: server.duplexes() }
+        Self { homes: Arc::clone(&source.homes), accepted: server.duplexes(), pause: Arc::default() }
     }
 
     /// Gives a connection the upgrade that the pages of `set_owner` use. A pager's name is its node's number.
     fn with_upgrade(&self, stream: DuplexStream) -> Box<dyn Duplex> {
         let homes = Arc::clone(&self.homes);
         let node = stream.peer().parse().ok().filter(|node| *node < homes.lenders.len());
-        Box::new(StagedDuplex::new(stream, Box::new(move || homes.upgrade(node?))))
+        Box::new(StagedDuplex::new(stream, Box::new(move || homes.upgrade(node?)), Arc::clone(&self.pause)))
     }
 }
 

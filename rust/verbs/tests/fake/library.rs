@@ -10,6 +10,7 @@ mod fake;
 
 use std::ffi::{c_char, c_int, c_void};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
@@ -38,6 +39,12 @@ pub extern "C" fn weft_fake_silence(count: c_int) {
     for device in DEVICES.lock_unpoisoned().iter() {
         (0..count).for_each(|_| device.inject(0, Fault::Silent));
     }
+}
+
+/// Makes this process's work requests of more than `bytes` fail.
+#[unsafe(no_mangle)]
+pub extern "C" fn weft_fake_limit_length(bytes: u32) {
+    fake::LENGTH_MAX.store(bytes, Ordering::Relaxed);
 }
 
 /// How often this process broke the contract; each violation is printed on standard error.

@@ -17,10 +17,14 @@ mod work;
 use std::collections::{HashMap, VecDeque};
 use std::ffi::CString;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use calls::*;
 use weft_verbs::ffi::{Library, Table};
 use wire::*;
+
+/// Longer work requests of this process fail, as on a path with too small an MTU.
+pub static LENGTH_MAX: AtomicU32 = AtomicU32::new(u32::MAX);
 
 /// What happens to a work request, or to the device when its turn comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,12 +2,13 @@
 
 use std::ffi::c_int;
 use std::sync::MutexGuard;
+use std::sync::atomic::Ordering;
 
 use weft_verbs::ffi::c_structures::*;
 
 use super::between::{self, Asked};
 use super::wire::*;
-use super::{Fault, wire};
+use super::{Fault, LENGTH_MAX, wire};
 
 pub(super) unsafe extern "C" fn post_send(qp: *mut ibv_qp, wr: *mut ibv_send_wr, _: *mut *mut ibv_send_wr) -> c_int {
     let (number, work) = unsafe { ((*qp).qp_num, &*wr) };
@@ -35,6 +36,9 @@ pub(super) unsafe extern "C" fn post_send(qp: *mut ibv_qp, wr: *mut ibv_send_wr,
         } else {
             *left -= 1;
         }
+    }
+    if unsafe { (*work.sg_list).length } > LENGTH_MAX.load(Ordering::Relaxed) {
+        fault = Some(Fault::Ends(IBV_WC_RETRY_EXC_ERR));
     }
     match fault {
         Some(Fault::Refused(errno)) => return errno,
