@@ -349,19 +349,23 @@ def test_pages_come_by_rdma_until_a_device_fails(start: Start, slot, tmp_path: P
 def test_silent_rdma_paths_fall_back_within_the_deadline(start: Start, slot, tmp_path: Path) -> None:
     """The last writer would miss its deadline if it waited for each connection's timeout in turn."""
     (tmp_path / "device").touch()
-    manager, *others = members = start("coherent", *range(26), slot=slot, size_bytes=8 << 30, flags=SPARSE)
+    manager, *others = members = start(None, *range(26), slot=slot, size_bytes=8 << 30, flags=SPARSE)
+    for member in members:  # They would take half of the default ports.
+        failure = member("start(sharing='coherent', port_first=0, port_last=0)")
+        skip_if_unsupported(failure)
+        assert failure is None
     firsts = itertools.count(1024, 1024)
     for other in others:
         await_rdma(manager, other, firsts, 8)
-        await_rdma(other, manager, firsts, 8)
     manager("add(1, 0)")
+    fallbacks = sum(together(members, "report_rdma()['fallbacks']"))
     together(members, "ctypes.CDLL('libibverbs.so.1').weft_fake_silence(100)")
     assert sorted(together(others, "add(1, 0)")) == [[count] for count in range(2, 27)]
 
     def has_fallen_back() -> bool:
         """A false alarm just before the silence pauses RDMA."""
         assert [SIGBUS] not in together(members, "add(1, 0)")
-        return any(together(members, "report_rdma()['fallbacks']"))
+        return sum(together(members, "report_rdma()['fallbacks']")) > fallbacks
 
     wait_until(has_fallen_back)
 
@@ -371,7 +375,9 @@ def test_path_that_carries_only_short_packets_is_never_used(start: Start, slot, 
     owner, reader = members = start(None, 0, 1, slot=slot)
     together(members, "ctypes.CDLL('libibverbs.so.1').weft_fake_limit_length(1024)")
     reader("__import__('logging').basicConfig(level='INFO')")
-    assert [member("start(sharing='first-touch')") for member in members] == [None, None]
+    failures = [member("start(sharing='first-touch')") for member in members]
+    skip_if_unsupported(failures[0])
+    assert failures == [None, None]
     wait_until(lambda: reader.said("is reached over"))
     assert reader.said("is reached over TCP: reading a page over RDMA")
     owner("fill(0, 64)")

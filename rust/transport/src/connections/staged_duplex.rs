@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use weft_page_io::duplex::Duplex;
-use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
@@ -72,12 +71,13 @@ enum Incoming {
 pub(crate) type FindUpgrade = Box<dyn Fn() -> Option<Arc<dyn Upgrade>> + Send>;
 
 /// Until when all connections of a pager avoid RDMA, in both directions. The end of any connection that has used RDMA starts a
-/// pause, because only the reader learns that a read was the cause.
+/// pause, because only the reader learns that a read was the cause. It does not use the clock for deadlines, which steps back after a
+/// suspension and would lengthen the pause by as much.
 pub(crate) struct Pause(Mutex<Instant>);
 
 impl Default for Pause {
     fn default() -> Self {
-        Self(Mutex::new(clock::now()))
+        Self(Mutex::new(Instant::now()))
     }
 }
 
@@ -110,7 +110,7 @@ impl StagedDuplex {
             stream,
             find_upgrade,
             pause,
-            paused_until: clock::now(),
+            paused_until: Instant::now(),
             staging: None,
             offer: None,
             staged: 0,
@@ -146,7 +146,7 @@ impl StagedDuplex {
     /// Tells the peer of a new pause, ahead of any request for a page.
     fn announce_pause(&mut self) {
         let until = *self.pause.0.lock_unpoisoned();
-        if until > self.paused_until && until > clock::now() {
+        if until > self.paused_until && until > Instant::now() {
             self.paused_until = until;
             self.put(Kind::Pause, 0, &[]);
         }
@@ -198,7 +198,7 @@ impl StagedDuplex {
             }
             Kind::Connected => self.staging()?.start_read(0, TEST_BYTES)?,
             Kind::Readable if self.staged == 0 => self.room = STAGING_BYTES,
-            Kind::Pause => self.paused_until = clock::now() + PAUSE,
+            Kind::Pause => self.paused_until = Instant::now() + PAUSE,
             _ => return Err(malformed()),
         }
         self.input.start += HEADER_BYTES;
@@ -250,7 +250,7 @@ impl Duplex for StagedDuplex {
         }
         self.announce_pause();
         let mut count = bytes.len().min(STAGED_BYTES_MAX);
-        if count.min(self.room) >= STAGED_BYTES_MIN && clock::now() >= self.paused_until {
+        if count.min(self.room) >= STAGED_BYTES_MIN && Instant::now() >= self.paused_until {
             let offset = (self.staged % STAGING_BYTES as u64) as usize;
             count = count.min(self.room).min(STAGING_BYTES - offset);
             self.staging()?.stage(offset, &bytes[..count]);
@@ -322,7 +322,7 @@ impl AsFd for StagedDuplex {
 impl Drop for StagedDuplex {
     fn drop(&mut self) {
         if self.staged > 0 || self.requested > 0 {
-            *self.pause.0.lock_unpoisoned() = clock::now() + PAUSE;
+            *self.pause.0.lock_unpoisoned() = Instant::now() + PAUSE;
         }
     }
 }
