@@ -147,6 +147,7 @@ def test_signal_handler_ends_a_transfer_that_waits(pool: Pool, monkeypatch: pyte
 def test_unsealed_array_names_the_coordinator_that_it_needs_to_fail_over(
     pool: Pool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setenv("WEFT_TRANSPORT", "tcp")  # Shared memory stays readable until the lender's death is noticed.
     monkeypatch.setattr("weft.client.regions.array_link._FAILING_S", 0.2)
     filled(pool, 2)
     with weft.connect(pool.url, secret=pool.secret) as cluster:
