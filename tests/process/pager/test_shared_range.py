@@ -373,7 +373,8 @@ def test_silent_rdma_paths_fall_back_within_the_deadline(start: Start, slot, tmp
 def test_path_that_carries_only_short_packets_is_never_used(start: Start, slot, tmp_path: Path) -> None:
     (tmp_path / "device").touch()
     owner, reader = members = start(None, 0, 1, slot=slot)
-    together(members, "ctypes.CDLL('libibverbs.so.1').weft_fake_limit_length(1024)")
+    # If the owner's test failed too, it could close the connection before the reader's has begun.
+    reader("ctypes.CDLL('libibverbs.so.1').weft_fake_limit_length(1024)")
     reader("__import__('logging').basicConfig(level='INFO')")
     failures = [member("start(sharing='first-touch')") for member in members]
     skip_if_unsupported(failures[0])
