@@ -49,12 +49,14 @@ def key(host: str | None, port: int | None, engine_port: int) -> None:
 
 @chain.command()
 @click.argument("file")
-@click.argument("members", nargs=-1, required=True, metavar="MEMBER...")
+@click.argument("members", nargs=-1, metavar="[MEMBER]...")
 def found(file: str, members: tuple[str, ...]) -> None:
     """Write FILE, which defines a chain. Each MEMBER is the output of `weft chain key` on one machine.
 
     The chain begins with this machine's cluster, if it has one, and this stops its coordinator. If there are others,
     first run `weft chain pause` on them. Then copy FILE to each member, and run `WEFT_CHAIN=FILE weft up` there.
+
+    Without MEMBER, it has the members of this machine's chain, as after an upgrade that changes the rules.
     """
     with failures_as_sentences():
         directory, given = config.data_directory(os.environ), (f"--member={member}" for member in members)

@@ -42,10 +42,10 @@ def stored_chain(directory: Path) -> Chain | None:
 
 
 def read_chain(path: Path) -> Chain:
-    """Raises `Misconfigured`."""
+    """The chain, also if it has earlier rules: see `check_rules`. Raises `Misconfigured`."""
     try:
         text = path.read_text(encoding="utf-8-sig")
-        if (rules := msgspec.json.decode(text, type=_Version).rules) != RULES:
+        if (rules := msgspec.json.decode(text, type=_Version).rules) > RULES:
             message = f"{path} needs version {rules} of the chain's rules, and this Weft has {RULES}"
             raise Misconfigured(f"{message}; install the version of Weft that founded it", variable=VARIABLE)
         return msgspec.json.decode(text, type=Chain)
@@ -54,6 +54,17 @@ def read_chain(path: Path) -> Chain:
     except (msgspec.DecodeError, UnicodeError) as error:
         message = f"{path} is not a chain file ({error}); copy it again from the machine that ran `weft chain found`"
     raise Misconfigured(message, variable=VARIABLE)
+
+
+def check_rules(chain: Chain) -> None:
+    """Refuse to vote in a chain with earlier rules. Its data can only begin a new chain. Raises `Misconfigured`."""
+    if chain.rules != RULES:
+        raise Misconfigured(
+            f"chain {chain.chain_id} has version {chain.rules} of the rules, and this Weft has {RULES}. To upgrade it, "
+            "run `weft chain pause` on every member, `weft chain found NEW.json` on one, and "
+            f"`{VARIABLE}=NEW.json weft up --restart` on each",
+            variable=VARIABLE,
+        )
 
 
 def write_chain(path: Path, chain: Chain) -> None:

@@ -11,8 +11,9 @@ from weft.model.constants import COORDINATORS_MAX
 from weft.model.digest_encoding import canonical_bytes, sha3_hex
 from weft.model.ids import Position
 
-RULES: Final = 1
-"""The version of the rules by which members decide blocks. Members with different rules would reject each other's."""
+RULES: Final = 2
+"""The version of the rules by which members decide blocks. Members with different rules would reject each other's.
+`tests/house/test_chain_rules.py` fails if a decision differs from the last release's, and this number does not."""
 MEMBERS_MIN: Final = 4
 """`3f + 1` members tolerate `f` faulty ones."""
 ENGINE_PORT: Final = 26_656

@@ -11,8 +11,12 @@ from harness.processes import run_module
 from harness.servers import Coordinator, attempt
 from harness.waiting import wait_until
 from tests.process.chain.conftest import register, sizes, weft
+from tests.process.coordinator.test_stored_by_earlier_versions import DATA, extract
 from tests.process.releases import package_of
 from weft.cometbft.program import INSTALL
+from weft.config.chain import stored_chain
+from weft.core.snapshot import parse_snapshot, restore
+from weft.core.state import state_digest
 
 ARRAY = "import numpy, weft; a = weft.connect(timeout=60).array('{}'{}); assert (a[:] == numpy.arange(len(a))).all()"
 
@@ -82,6 +86,28 @@ def test_chain_is_founded_from_a_data_directory_of_0_4(tmp_path):
         assert chain.agreed_state()["cluster_id"] == before["cluster_id"]
         assert sizes(chain.members[3]) == {"before-a-snapshot": 4, "after-it": 4}
         register(chain.members[3], "in-the-chain")
+
+
+def test_chain_of_0_5_is_upgraded_by_founding_again(tmp_path):
+    """Its four members were killed after two objects were registered. `state.json` is their last `GET /state`."""
+    extract(DATA / "chain" / "02a88b3b.tar.xz", tmp_path)
+    before = json.loads((tmp_path / "state.json").read_text())
+    with RealChain(tmp_path) as chain:
+        first, last = chain.members[0], chain.members[3]
+        for command in ("coordinator", "up"):
+            assert "`weft chain found NEW.json` on one" in weft(last, command, WEFT_CHAIN="").stderr
+
+        same = weft(last, "chain", "found", str(tmp_path / "same.json"), WEFT_CHAIN="")
+        assert "WEFT_CHAIN=same.json weft up --restart" in same.stdout, same.stderr
+        old, new = stored_chain(first.directory), stored_chain(last.directory)
+        assert [(one.key, one.address) for one in new.members] == [(one.key, one.address) for one in old.members]
+        assert state_digest(restore(parse_snapshot(new.snapshot, new.position))).hex() == before["state_digest"]
+
+        chain.found()  # With ports that are free now.
+        chain.start()
+        assert chain.agreed_state()["cluster_id"] == before["cluster_id"]
+        assert sizes(chain.members[2]) == {"before-a-snapshot": 3, "after-it": 4}
+        register(last, "with-the-new-rules")
 
 
 @pytest.mark.long

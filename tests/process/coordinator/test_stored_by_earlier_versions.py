@@ -5,6 +5,7 @@ Each archive in tests/data was written by processes of the commit that it is nam
 `answers.json` has the last answers of its coordinator, and `saved/` the files of `programs/written_for_*.py`.
 """
 
+import asyncio
 import json
 import tarfile
 from pathlib import Path
@@ -13,11 +14,15 @@ import msgspec
 import pytest
 
 import weft
+from tests.coordinator.test_catching_up import read_log
 from tests.process.conftest import Pool
 from tests.process.ledger.test_witnesses import blobs_of, emergency_layer, run_with_http, start_witness
 from tests.process.object_cluster import ObjectCluster, start_coordinator
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Crew
+from weft.core.replay import follow
+from weft.core.state import State, state_digest
+from weft.model.batch import AUTHENTICATED_FORMAT
 from weft.runtime.http import HttpxHttp
 
 pytestmark = pytest.mark.process
@@ -53,6 +58,9 @@ def test_data_of_earlier_version_opens(archive: Path, tmp_path: Path) -> None:
                 node["node_id"] for node in answers["/cluster"]["members"]
             }
             listed = msgspec.to_builtins(cluster.ask(cluster.coordinator.regions()).regions)
+            assert [one.get("replicas") for one in listed] == [
+                one.get("replicas") for one in answers["/regions"]["regions"]
+            ]
             assert described(json.loads(json.dumps(listed))) == described(answers["/regions"]["regions"])
             ObjectCluster(crew, coordinator, url, cluster).start("ada")
             for known in answers["/objects"]["objects"]:
@@ -66,6 +74,17 @@ def test_data_of_earlier_version_opens(archive: Path, tmp_path: Path) -> None:
 
         _, witness = start_witness(crew, "emergency", tmp_path / "witness")
         run_with_http(read)
+
+
+def test_authenticated_journal_with_ranges_replays_to_the_same_state(tmp_path: Path) -> None:
+    extract(DATA / "02a88b3b.tar.xz", tmp_path)
+    before = json.loads((tmp_path / "answers.json").read_text())["/state"]
+    state = State()
+    for sealed in asyncio.run(read_log(tmp_path / "coordinator")):
+        assert sealed.batch.format == AUTHENTICATED_FORMAT
+        state.merge(follow(state, sealed))
+    assert (state.marks.position, state_digest(state).hex()) == (before["position"], before["state_digest"])
+    assert len(state.ranges) == 1
 
 
 def test_files_saved_by_02248c6c_load(pool: Pool, tmp_path: Path) -> None:

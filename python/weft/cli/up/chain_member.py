@@ -14,17 +14,18 @@ from weft.cli.failure import CommandFailed
 from weft.cli.up.joining import Flags
 from weft.cli.up.restarting import request_coordinator
 from weft.cometbft.program import find_program
-from weft.config.chain import VARIABLE, find_chain, host_and_port, stored_chain
+from weft.config.chain import VARIABLE, check_rules, find_chain, host_and_port, stored_chain
 from weft.keys.chain_membership import enter_chain
 
 _OFFLINE_S: Final = 600.0
 """Founding replays a journal."""
 
 
-def become_member(directory: Path, flags: Flags, pid: int | None) -> None:
+def become_member(directory: Path, flags: Flags, pid: int | None, *, restarts: bool = False) -> None:
     """If there is a chain, make this machine its member. `pid` is the running `weft up`. Raises `CommandFailed`."""
     if flags.invitation is not None or (chain := find_chain(os.environ, directory)) is None:
         return
+    check_rules(chain)
     _, port = host_and_port(enter_chain(chain, os.environ, directory))
     if flags.port not in (None, port):
         raise CommandFailed(f"the chain file gives this member port {port}; omit --port")
@@ -34,8 +35,14 @@ def become_member(directory: Path, flags: Flags, pid: int | None) -> None:
     os.environ.pop(VARIABLE, None)  # The data directory has a copy now, and the file may be deleted.
     settings = config.read_machine(directory) or config.MachineSettings()
     config.store_machine(directory, replace(settings, coordinator=None, port=port))
-    if pid is not None:
+    if pid is None:
+        return
+    try:
         request_coordinator(pid, "start")
+    except CommandFailed:
+        # A restart also starts the coordinator, and does not need the running process to know the chain's rules.
+        if not restarts:
+            raise
 
 
 def run_offline(directory: Path, pid: int | None, *arguments: str) -> str:

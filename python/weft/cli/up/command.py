@@ -188,7 +188,7 @@ def _change_running(
     if not flags.has_only_invitation and (foreground or changes_settings(directory, structs.replace(flags, lend=None))):
         raise CommandFailed("weft is already up on this machine; run `weft down`, then `weft up` with new flags")
     warn_of_unapplied_journal(os.environ, pid, restarts=restart)
-    become_member(directory, flags, pid)
+    become_member(directory, flags, pid, restarts=restart)
     if restart or (flags.lend is not None and changes_settings(directory, flags)):
         if restart and (config.read_machine(directory) or config.MachineSettings()).coordinator is None:
             check_coordinator(pid)

@@ -15,7 +15,7 @@ from weft import config
 from weft.cometbft.engine import CometEngine
 from weft.cometbft.home import DATA, listen_host, write_home
 from weft.cometbft.program import find_program
-from weft.config.chain import CHAIN_FILE, VARIABLE, stored_chain, write_chain
+from weft.config.chain import CHAIN_FILE, VARIABLE, check_rules, stored_chain, write_chain
 from weft.coordinator.chain.cache import ChainCache
 from weft.coordinator.chain.requests import chain_key
 from weft.coordinator.chain.writer import ChainPorts
@@ -53,6 +53,7 @@ async def open_member(
     chain: Chain, own: ChainMember, directory: Path, keys: ClusterKeys, env: Mapping[str, str], log: Log
 ) -> ChainPorts:
     """Prepare the engine, and load the cache. The caller has locked the directory. Raises `Misconfigured`."""
+    check_rules(chain)
     program, key, home = find_program(directory), member_key(directory), _home(chain, directory)
     _check_port(own)
     adopt_chain(chain, directory, keys.publisher)

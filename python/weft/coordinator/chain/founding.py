@@ -39,8 +39,13 @@ async def found_chain(
     random: Random,
     log: Log,
 ) -> str:
-    """Write the chain file, and make it this directory's; returns what to tell the operator."""
-    members, directory = _parse_members(spelled), settings.data_dir
+    """Write the chain file, and make it this directory's; returns what to tell the operator.
+
+    If no member is spelled, they are those of the directory's chain.
+    """
+    directory = settings.data_dir
+    before = stored_chain(directory)
+    members = list(before.members) if before is not None and not spelled else _parse_members(spelled)
     _check_unused(path, directory)
     if member_key(directory).public.hex() not in {member.key for member in members}:
         raise Misconfigured("this machine must be a member; add what `weft chain key` prints here", variable="MEMBER")
@@ -68,9 +73,11 @@ async def found_chain(
         # From now on, this directory must not continue the log that the chain begins with.
         write_chain(directory / CHAIN_FILE, chain)
     begin = "a new cluster" if is_new else f"this machine's log at position {chain.position}"
+    # The running processes are of the release with the earlier rules.
+    restart = " --restart" if before is not None and before.rules != chain.rules else ""
     return (
         f"founded chain {chain.chain_id} with {begin}; {chain.faults_max} of its {len(members)} members may fail or "
-        f"lie\ncopy {path} to each member, and run there:\n  WEFT_CHAIN={path.name} weft up"
+        f"lie\ncopy {path} to each member, and run there:\n  WEFT_CHAIN={path.name} weft up{restart}"
     )
 
 
