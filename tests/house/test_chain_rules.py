@@ -18,7 +18,7 @@ RELEASED = {"0.5.0": (1, "6b48191340cd6ae9")}
 def rules_digest(packages):
     """A digest of the code that decides a block, and of what it imports from the core and the model.
 
-    Comments, docstrings and formatting do not count. Messages do, because a block has those of refused commands.
+    Comments, docstrings and formatting do not count. Messages do, because some of them become part of events.
     """
     waiting, codes = ["weft.coordinator.chain.blocks"], {}
     while waiting:

@@ -19,6 +19,7 @@ from weft.model.errors import Misconfigured
 from weft.model.grant import http_token
 from weft.model.keyring import Keyring
 from weft.model.remedy import with_remedy
+from weft.runtime.files import sync_directory
 
 SECRET_FILE_BYTES: Final = 32
 _NO_HARD_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, errno.EXDEV})
@@ -177,6 +178,7 @@ def _create_secret(path: Path) -> None:
             file.flush()
             os.fsync(file.fileno())
         _rename_new(draft, path)
+        sync_directory(path.parent)
     finally:
         draft.unlink(missing_ok=True)
 

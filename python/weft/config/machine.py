@@ -20,6 +20,7 @@ from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 from weft.model.remedy import with_remedy
 from weft.model.text_files import decode_text
+from weft.runtime.files import sync_directory
 
 MACHINE_FILE: Final = "machine.json"
 
@@ -108,6 +109,7 @@ def replace_private_file(path: Path, content: bytes, *, owner: int | None = None
             file.flush()
             os.fsync(file.fileno())
         draft.replace(path)
+        sync_directory(path.parent)
     except OSError as error:
         with contextlib.suppress(OSError):
             draft.unlink()
