@@ -10,7 +10,7 @@ x-machine: &machine
   # The only right that Weft needs beyond a container's own, and only where programs attach regions.
   devices: [/dev/userfaultfd]
   restart: on-failure
-  stop_grace_period: 90s
+  stop_grace_period: 3690s
 
 services:
   ada:

@@ -61,11 +61,11 @@ spec:
     metadata:
       labels: {app: weft-node}
     spec:
-      terminationGracePeriodSeconds: 90
+      terminationGracePeriodSeconds: 3690
       containers:
         - name: node
           image: weft
-          args: [node, --lend, 4GiB, --name, $(MACHINE), --drain-ms, "60000"]
+          args: [node, --lend, 4GiB, --name, $(MACHINE)]
           env:
             - name: MACHINE
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}

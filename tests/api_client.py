@@ -49,8 +49,9 @@ class ApiClient:
     async def create_ready_region(
         self, name: str, stripes: int, *lenders: "FakeLender", temporary: bool = False
     ) -> Any:
-        """Create a region, and have these lenders report their extents. Return it once it is ready."""
-        await self.ok("POST", "/regions", {"name": name, "size_bytes": stripes * STRIPE_BYTES, "temporary": temporary})
+        """Create a region with one replica, and have these lenders report their extents. Return it once it is ready."""
+        body = {"name": name, "size_bytes": stripes * STRIPE_BYTES, "temporary": temporary, "replicas": 1}
+        await self.ok("POST", "/regions", body)
         for lender in lenders:
             await lender.report_extents()
         region = await self.ok("GET", f"/regions/{name}")

@@ -228,5 +228,6 @@ sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged af
 chaos: build  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies, then failovers, an outage and restarts under jobs; SEED=7 picks who
 	@$(SET_UP) tools postgres
 	@$(PYTHON) -m tests.chaos ledger region run cache array --seconds $(or $(SECONDS),120) $(SEED_OPTION)
+	@$(PYTHON) -m tests.chaos defaults --seconds 0 --seeds $(or $(SEEDS),1) $(SEED_OPTION)
 	@$(PYTHON) -m tests.chaos outage --seeds $(or $(SEEDS),1) $(SEED_OPTION)
 	@$(PYTHON) -m tests.chaos rotation $(SEED_OPTION)

@@ -29,8 +29,8 @@ class Worker:
         self.mib, rows = mib, row_count(mib)
         following = (rank + 1) % len(addresses)
         self.own, self.neighbours = (slice(at * rows, (at + 1) * rows) for at in (rank, following))
-        self.parts = self.cluster.array("parts", (rows * len(addresses), ROW_BYTES // 8), "u8")
-        self.model = self.cluster.array("model", (2 * rows, ROW_BYTES // 8), "u8")
+        self.parts = self.cluster.array("parts", (rows * len(addresses), ROW_BYTES // 8), "u8", replicas=1)
+        self.model = self.cluster.array("model", (2 * rows, ROW_BYTES // 8), "u8", replicas=1)
         self.source = np.empty(0)
         self.results: list[tuple[slice | np.ndarray, np.ndarray]] = []
 
@@ -50,7 +50,7 @@ class Worker:
         self.model.seal()
 
     def share(self) -> None:
-        self.cluster.share("value", self.source)
+        self.cluster.share("value", self.source, replicas=1)
 
     def fetch(self, mib: int) -> None:
         self.floor.fetch(mib << 20)

@@ -94,6 +94,12 @@ class FakeMemory:
     def torn_extents(self) -> Mapping[tuple[str, int], int]:
         return {}
 
+    def follow(self, followers, on_settled) -> None:
+        self.followers = followers
+
+    def unsettled_extents(self) -> set[tuple[str, int]]:
+        return set()
+
     def provisional_extents(self) -> list[tuple[str, int]]:
         return []
 

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from harness.core import register_node
 from tests.agent.local_cluster import (
     DEADLINE_S,
     MIB,
@@ -23,11 +24,13 @@ from tests.agent.local_cluster import (
 from weft.agent.node import Agent
 from weft.agent.status_log import StatusLog
 from weft.api.cluster import ClusterDestroyedBody
+from weft.coordinator.writer.writer import internal_cause
 from weft.coordinator_client.call import ApiCall
 from weft.coordinator_client.flow import Flow
 from weft.coordinator_client.retry import perform
 from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import PeerDistance, RdmaRecord
+from weft.model.commands import FoundCluster
 from weft.model.endpoint import parse_gid
 from weft.model.errors import CapacityExceeded, ClusterNotFound, IncarnationRetired, RegionNotReady, Unreachable
 
@@ -224,7 +227,7 @@ async def test_node_waits_for_cluster_to_be_recreated(local: LocalCluster) -> No
         await local.ask(local.questions.cluster())
     await local.ask(local.questions.found("again"))
     await wait_for_value(lambda: local.ask(local.questions.cluster()), lambda cluster: cluster.nodes == 1)
-    await until(lambda: "the cluster was recreated, and this node has joined it" in node.remarks)
+    await until(lambda: "the coordinator has a cluster again, and this node is joining it" in node.remarks)
 
 
 async def test_node_joins_new_cluster_with_new_incarnation(local: LocalCluster) -> None:
@@ -242,6 +245,33 @@ async def test_node_joins_new_cluster_with_new_incarnation(local: LocalCluster) 
         await local.end()
     finally:
         await other.stop()
+
+
+@pytest.mark.parametrize("has_same_name", [False, True])
+async def test_node_with_extents_waits_for_its_own_cluster(local: LocalCluster, has_same_name: bool) -> None:
+    node = await local.start("a")
+    await local.ask(local.questions.plan_region("kept", 2 * MIB))
+    await local.ask(local.questions.ready_region("kept"))
+    held, right, wrong = dict(node.memory.held), local.wire.app, await found_coordinator(seed=8)
+    try:
+        local.wire.cut()
+        local.wire.app = wrong.app
+        if has_same_name:  # Then its heartbeat is answered, with a target that has no extents.
+            await wrong.writer.submit(FoundCluster(name="other", nodes=(register_node("a"),)), internal_cause("test"))
+        local.wire.restore()
+        if not has_same_name:
+            await local.ask(local.questions.found("other"))
+        await until(lambda: any("keeps its 2.0 MiB of regions" in remark for remark in node.remarks))
+
+        local.wire.cut()
+        local.wire.app = right
+        local.wire.restore()
+        await until(lambda: "the coordinator runs this node's cluster again" in node.remarks)
+        assert (len(node.memories), node.memory.held) == (1, held)
+        assert (await local.ask(local.questions.region("kept"))).state == "ready"
+        await local.end()
+    finally:
+        await wrong.stop()
 
 
 async def test_second_process_with_same_name_is_refused(local: LocalCluster) -> None:
@@ -293,7 +323,7 @@ async def test_stopping_node_offers_only_what_other_nodes_lack(local: LocalClust
         await asyncio.wait_for(node.task, DEADLINE_S)
 
     assert second.remarks == []
-    assert "migrating 4.0 MiB of regions to other nodes, for at most 10 s" in first.remarks
+    assert "migrating 4.0 MiB of regions to other nodes; a second signal discards them" in first.remarks
 
 
 async def test_node_stops_without_coordinator(local: LocalCluster) -> None:

@@ -11,6 +11,7 @@ from harness.unavailable import Unavailable
 from tests.chaos.array import ArrayWriters
 from tests.chaos.cache import CacheUsers
 from tests.chaos.chain import Chain
+from tests.chaos.defaults import Defaults
 from tests.chaos.driver import run
 from tests.chaos.ledger import Ledger
 from tests.chaos.outage import Outage
@@ -24,6 +25,7 @@ WORKLOADS = {
     "run": PagedJob,
     "cache": CacheUsers,
     "array": ArrayWriters,
+    "defaults": Defaults,
     "outage": Outage,
     "rotation": Rotation,
     "chain": Chain,

@@ -3,7 +3,6 @@
 import pytest
 
 from tests.client.fakes import FakeClock, ScriptedHttp, answer, perform, refusal, region_body
-from weft.api.errors import NO_SUCH_FIELD
 from weft.coordinator_client.coordinator_api import CoordinatorApi
 from weft.coordinator_client.interfaces import Request, Response
 from weft.model.errors import BadArgument, RegionNotFound, RegionNotReady, RegionSealed, TimedOut
@@ -24,15 +23,6 @@ def test_missing_region_is_planned_with_size() -> None:
 
     assert perform(CoordinatorApi().find_or_plan_region("scratch", 4 * MIB), http).state == "planned"
     assert http.targets == ["GET /regions/scratch", "POST /regions"]
-
-
-def test_earlier_coordinator_places_a_region_without_regard_to_the_borrower() -> None:
-    http = ScriptedHttp(
-        refusal("INVALID_FIELD", f"$.borrower: {NO_SUCH_FIELD}", 400), answer(region_body(state="planned"), 201)
-    )
-
-    assert perform(CoordinatorApi().plan_region("scratch", 4 * MIB, borrower="here"), http).state == "planned"
-    assert [b"borrower" in (request.body or b"") for request in http.requests] == [True, False]
 
 
 def test_missing_region_without_size_is_error() -> None:
@@ -74,14 +64,6 @@ def test_region_of_other_size_is_refused() -> None:
     with pytest.raises(BadArgument, match=r"exists with 4.0 MiB, not 8.0 MiB") as refused:
         perform(CoordinatorApi().find_or_plan_region("scratch", 8 * MIB), http)
     assert (refused.value.size_bytes, refused.value.wanted_bytes) == (4 * MIB, 8 * MIB)
-
-
-def test_region_with_other_replicas_is_refused() -> None:
-    http = ScriptedHttp(answer(region_body()))
-
-    with pytest.raises(BadArgument, match=r"replicas=1, not 2; omit `replicas`") as refused:
-        perform(CoordinatorApi().find_or_plan_region("scratch", 4 * MIB, replicas=2), http)
-    assert (refused.value.replicas, refused.value.wanted_replicas) == (1, 2)
 
 
 def test_default_replicas_accept_any_region() -> None:

@@ -25,7 +25,7 @@ def exclusive(holder: str = "me", **more: Any) -> dict[str, Any]:
 async def test_region_is_ready_once_all_lenders_report(client: ApiClient) -> None:
     first, second = FakeLender(client, "a"), FakeLender(client, "b")
     await client.create_cluster(first, second)
-    planned = await client.ok("POST", "/regions", {"name": "r", "size_bytes": 5 * STRIPE_BYTES + 1})
+    planned = await client.ok("POST", "/regions", {"name": "r", "size_bytes": 5 * STRIPE_BYTES + 1, "replicas": 1})
     assert (planned["state"], planned["size_bytes"], planned["reserved_bytes"]) == (
         "planned",
         5 * STRIPE_BYTES + 1,
@@ -79,7 +79,7 @@ async def test_failing_lender_fails_region_with_reason(client: ApiClient, lender
 
 async def test_oversized_region_is_refused_with_free_bytes(client: ApiClient) -> None:
     await client.create_cluster(FakeLender(client, "a", lend_stripes=2), FakeLender(client, "b", lend_stripes=1))
-    answer = await client("POST", "/regions", {"name": "r", "size_bytes": 4 * STRIPE_BYTES})
+    answer = await client("POST", "/regions", {"name": "r", "size_bytes": 4 * STRIPE_BYTES, "replicas": 1})
     assert answer.status_code == 409
     refusal = answer.json()
     assert refusal["code"] == "CAPACITY_EXCEEDED"

@@ -93,7 +93,12 @@ def test_defaults_of_variables_are_right(tmp_path: Path) -> None:
         # Some are None unless they are given; their defaults are beside the rules that use them.
         optional = [field for field, value in asdict(Profile()).items() if value is None]
         return [
-            replace(settings, term_lease_ms=None, profile=replace(settings.profile, **dict.fromkeys(optional))),
+            replace(
+                settings,
+                term_lease_ms=None,
+                is_journal_given=False,
+                profile=replace(settings.profile, **dict.fromkeys(optional)),
+            ),
             limits_of(settings),
             config.read_availability_policy(env),
             config.read_layer_settings({**env, **({} if "USE_MOCK_DA" in changed else {"USE_MOCK_DA": "false"})}),

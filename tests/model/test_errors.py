@@ -27,6 +27,7 @@ NATIVE_CODES = (
     "wrong_secret",
     "tls_mismatch",
     "certificate_refused",
+    "flush_interrupted",
     "not_authenticated",
     "grant_forged",
     "grant_expired",

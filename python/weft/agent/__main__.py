@@ -6,7 +6,6 @@ import functools
 import gc
 import os
 import secrets
-import signal
 import socket
 import sys
 from typing import Any
@@ -39,12 +38,13 @@ from weft.coordinator_client.encryption import CoordinatorEncryption
 from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import measure_memory
-from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
+from weft.model.constants import DATA_LOST_STATUS, DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import Misconfigured, WeftError
 from weft.runtime.lending_caps import LendingCaps
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.restarting import start_background
+from weft.runtime.stop_signals import handle_stop_signals
 from weft.runtime.system_clock import SystemClock
 
 
@@ -80,13 +80,17 @@ from weft.runtime.system_clock import SystemClock
     type=click.IntRange(min=0),
     default=DRAIN_MS_MAX,
     show_default=True,
-    help="Time limit for migrating region memory to other nodes on shutdown.",
+    help="On shutdown, migrate region memory to other nodes until it has made no progress for this long.",
 )
 @click.option("--replace", is_flag=True, help="Take over from the running node of this name, and keep its lent memory.")
 @click.option("--remembered", is_flag=True, hidden=True, help="Join the cluster saved by `weft up`.")
 @click.option("--caps-socket", hidden=True, help="The socket at which local programs cap what is lent.")
 def node(coordinator: str | None, replace: bool, remembered: bool, caps_socket: str | None, **flags: Any) -> None:
-    """Run this machine's node: join or create the cluster, and lend memory until stopped."""
+    """Run this machine's node: join or create the cluster, and lend memory until stopped.
+
+    On SIGTERM, SIGINT or SIGHUP, it first migrates its memory. A second signal ends that. If data is lost, the exit
+    status is 3.
+    """
     offer_to_be_killed(LENDER_SCORE)
     raise_open_files_limit()
     gpus = GpuMeter()
@@ -110,10 +114,12 @@ def node(coordinator: str | None, replace: bool, remembered: bool, caps_socket: 
             if not replace:
                 servers.open_store()
             caps = stack.enter_context(contextlib.closing(LendingCaps(caps_socket))) if caps_socket else None
-            asyncio.run(_run(settings, servers, gpus, caps, is_remembered=remembered, replaces=replace))
+            has_lost_data = asyncio.run(_run(settings, servers, gpus, caps, is_remembered=remembered, replaces=replace))
     except WeftError as error:
         click.echo(f"weft node: {error}", err=True)
         sys.exit(1)
+    if has_lost_data:
+        sys.exit(DATA_LOST_STATUS)
 
 
 async def _run(
@@ -124,11 +130,10 @@ async def _run(
     *,
     is_remembered: bool,
     replaces: bool,
-) -> None:
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+) -> bool:
+    """Returns whether the node has left with data that no other has."""
+    stop, forced = asyncio.Event(), asyncio.Event()
+    handle_stop_signals(stop.set, forced.set)
     keyring = NodeKeyring(os.environ, settings.name, _remark)
     http = FollowingHttp(
         settings.url,
@@ -143,7 +148,7 @@ async def _run(
     clock, logind = AsyncSystemClock(), Logind() if settings.lend_bytes else None
     following = start_background("watching logind", logind.run) if logind else None
     try:
-        await Agent(
+        agent = Agent(
             settings,
             token=config.client_token(os.environ),
             keyring=keyring,
@@ -161,7 +166,9 @@ async def _run(
             power=logind,
             now_ms=SystemClock().now_ms,
             find_host=(lambda: find_host(http.url, settings.given_host)) if settings.host_changes else None,
-        ).run(stop)
+        )
+        await agent.run(stop, forced)
+        return agent.has_lost_data
     finally:
         renewing.cancel()
         encrypting.cancel()

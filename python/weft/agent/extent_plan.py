@@ -160,6 +160,11 @@ class Holdings:
 
     def aim(self, generation: Generation, extents: Sequence[WantedExtent]) -> bool:
         """Set the target; returns False if it is not newer than the current one."""
+        if generation == self._target_generation:
+            # These two change without a new generation. They only tell what a stop would lose.
+            for extent in extents:
+                if (known := self._target.get(extent.key)) is not None:
+                    self._target[extent.key] = structs.replace(known, region=extent.region, is_alone=extent.is_alone)
         if generation <= self._target_generation:
             return False
         self._fenced_generation = self.generation

@@ -10,7 +10,7 @@ is complete.
 import asyncio
 import heapq
 import statistics
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from typing import TypeVar
 
 from msgspec import structs
@@ -53,6 +53,7 @@ from weft.model.array import HOLDS_ARRAYS
 from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.errors import InvalidField
+from weft.model.followers import ExtentKey
 from weft.model.ids import Generation, Incarnation, NodeId, parse_incarnation, spell_incarnation
 from weft.runtime.waiting import wait_for_first
 
@@ -76,6 +77,10 @@ def _source(source: ExtentSource) -> CopySource:
     return CopySource(fill=source.fill, torn=source.torn, replicas=replicas)
 
 
+class AnotherClusterError(Exception):
+    """The coordinator has another cluster than the one this incarnation belongs to."""
+
+
 class FlowRunner:
     """Runs client flows with this node's HTTP client, clock and random source."""
 
@@ -95,6 +100,7 @@ class HeartbeatSender:
     def __init__(
         self,
         *,
+        cluster_id: str,
         node_id: str,
         incarnation: Incarnation,
         lend_bytes: int,
@@ -112,6 +118,8 @@ class HeartbeatSender:
     ) -> None:
         self.draining_acknowledged = asyncio.Event()
         self.moved = asyncio.Event()
+        self.moving_at_s = float("-inf")
+        """When the coordinator last said that extents of this node are moving."""
         self._draining = False
         self._offer_changes = 0
         self._reported_changes = 0
@@ -126,6 +134,7 @@ class HeartbeatSender:
         self._unknown_fields = set[str]()
         self._caches: dict[int, CacheCounts] = {}
         self._object_worker = object_worker
+        self._cluster_id = cluster_id
         self._node_id = node_id
         self._incarnation = incarnation
         self._lend_bytes = lend_bytes
@@ -140,10 +149,14 @@ class HeartbeatSender:
         self._directory = Directory()
         self._peers_version, self._known_peers = 0, EndpointList(cluster_name="", endpoints={})
         self._next_wait_ms = BEAT_WAIT_MS
+        self._followed_generation = 0
+        self._unsettled: Set[ExtentKey] = set()
+        """What the last heartbeat has reported."""
 
     async def beat(self, wait_ms: int | None = None) -> BeatReply | None:
         """Send a heartbeat and apply the reply. Returns None if something changed here first. Raises request errors.
 
+        Raises AnotherClusterError before it applies anything of another cluster's reply.
         Without `wait_ms`, the heartbeat waits for news for as long as the coordinator last asked for.
         """
         if self._holdings.behind:
@@ -183,6 +196,8 @@ class HeartbeatSender:
             asked.cancel()
             # A cancelled heartbeat must be finished before the next is sent, or two would race for the same connection.
             await asyncio.wait((asked,))
+        if reply.cluster_id != self._cluster_id:
+            raise AnotherClusterError
         self._reported_changes = offer_changes
         if reply.peers is not None:
             # First, because the reply's tasks copy from these peers.
@@ -198,7 +213,9 @@ class HeartbeatSender:
         if reply.shrink_caches:
             await self._memory.shrink_caches(reply.shrink_caches)
         await self._apply_reply(reply)
-        if body.observations.lend_bytes == 0 and not reply.moving:
+        if reply.moving:
+            self.moving_at_s = self._clock.now_s()
+        elif body.observations.lend_bytes == 0:
             self.moved.set()
         return reply
 
@@ -245,6 +262,10 @@ class HeartbeatSender:
     async def _apply_reply(self, reply: BeatReply) -> None:
         wanted = [_wanted(extent) for extent in reply.extents]
         self._next_wait_ms = max(BEAT_WAIT_MS, reply.next_wait_ms)
+        if reply.generation > self._followed_generation:
+            self._followed_generation = reply.generation
+            followers = {(one.region_id, one.index): one.followers for one in reply.extents if one.followers}
+            self._memory.follow(followers, self._report_settled)
         if self._holdings.aim(Generation(reply.generation), wanted):
             self._reservation_worker.wake()
         if reply.peers is None and reply.endpoints_version != self._endpoints_version:
@@ -252,6 +273,10 @@ class HeartbeatSender:
             self._learn(listed := await self._runner.ask(self._directory.refresh(self._coordinator)))
             # A follower may have answered with an older list. Then the next heartbeat asks again.
             self._endpoints_version = listed.version or reply.endpoints_version
+
+    def _report_settled(self) -> None:
+        if self._unsettled:
+            self.send_now()
 
     def _apply_peers(self, changes: PeerChanges) -> None:
         """Follow the few endpoints that the coordinator of a large cluster sends, instead of fetching all."""
@@ -270,6 +295,7 @@ class HeartbeatSender:
     def _extents(self) -> list[ExtentReport]:
         torn = {} if "torn" in self._unknown_fields else self._memory.torn_extents()
         provisional = set() if "provisional" in self._unknown_fields else set(self._memory.provisional_extents())
+        self._unsettled = self._memory.unsettled_extents()
         return [
             ExtentReport(
                 region_id=region_id,
@@ -278,6 +304,7 @@ class HeartbeatSender:
                 error=held.error,
                 torn=torn.get((region_id, index), 0),
                 provisional=(region_id, index) in provisional,
+                unsettled=(region_id, index) in self._unsettled,
             )
             for (region_id, index), held in self._holdings.states()
         ]

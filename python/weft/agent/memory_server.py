@@ -11,7 +11,7 @@ import contextlib
 import os
 import socket
 import threading
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from concurrent.futures import Future
 from typing import Protocol
 
@@ -32,6 +32,7 @@ from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
 from weft.model.cache import CacheCounts
 from weft.model.errors import NotSupported
+from weft.model.followers import ExtentKey, Followers
 from weft.model.spilling import obstacle_number
 
 
@@ -60,6 +61,12 @@ class Memory(Protocol):
         self, region_id: str, index: int, size_bytes: int, generation: int, node_id: str, incarnation: int, torn: int
     ) -> None:
         """Fetch the content of a copy from a node that has it. Raises connection errors."""
+
+    def follow(self, followers: Mapping[ExtentKey, Followers], on_settled: Callable[[], None]) -> None:
+        """Forward the writes to these extents of arrays. `on_settled` is called when `unsettled_extents` shrinks."""
+
+    def unsettled_extents(self) -> Set[ExtentKey]:
+        """The extents of sealed and mapped arrays whose other replicas may still differ."""
 
     def torn_extents(self) -> Mapping[tuple[str, int], int]:
         """The extents whose last flush was interrupted. Replicas with the same number have the same content."""
@@ -166,6 +173,17 @@ class NativeMemory:
             await asyncio.to_thread(self._lender.copies.fill, *arguments)
         finally:
             stopped.set()
+
+    def follow(self, followers: Mapping[ExtentKey, Followers], on_settled: Callable[[], None]) -> None:
+        loop = asyncio.get_running_loop()
+
+        def tell_loop() -> None:
+            loop.call_soon_threadsafe(on_settled)
+
+        self._lender.forwarder.follow(followers, tell_loop)
+
+    def unsettled_extents(self) -> Set[ExtentKey]:
+        return self._lender.forwarder.unsettled()
 
     def torn_extents(self) -> Mapping[tuple[str, int], int]:
         return self._lender.torn_extents()

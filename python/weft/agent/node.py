@@ -3,7 +3,7 @@
 An *incarnation* is one run of the memory server, with the extents that it holds and the heartbeats that report them. It
 goes on while the coordinator is away, and if the node was removed from the cluster, it joins again. It ends with the
 process, unless a new process takes it over (`weft.agent.restart`), and when an operator bans the machine. A new one
-begins if the URL leads to another cluster, whose nodes would not accept this server.
+begins if the URL leads to another cluster, but only on a node that holds no extent: the others wait for their own.
 """
 
 import asyncio
@@ -19,11 +19,12 @@ from weft.agent.engines import Engines
 from weft.agent.extent_plan import Holdings
 from weft.agent.extent_worker import ReservationWorker
 from weft.agent.gpu_meter import GpuReading
-from weft.agent.heartbeats import FlowRunner, HeartbeatSender
+from weft.agent.heartbeats import AnotherClusterError, FlowRunner, HeartbeatSender
 from weft.agent.load import Load
 from weft.agent.membership import check_admitted, find_or_found, join, leave
 from weft.agent.memory_server import Listen, Memory
 from weft.agent.memory_watch import MemoryWatch, ReadMemory
+from weft.agent.migration import migrate
 from weft.agent.node_keyring import NodeKeyring
 from weft.agent.objects.worker import ObjectWorker
 from weft.agent.restart import Restart, Running
@@ -39,7 +40,15 @@ from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.dataplane import RdmaRecord
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
 from weft.model.constants import DRAIN_MS_MAX, WAIT_MS_MAX
-from weft.model.errors import ClusterNotFound, Misconfigured, NodeBanned, NodeNotFound, Unauthorized, WeftError
+from weft.model.errors import (
+    ClusterNotFound,
+    IncarnationRetired,
+    Misconfigured,
+    NodeBanned,
+    NodeNotFound,
+    Unauthorized,
+    WeftError,
+)
 from weft.model.ids import Incarnation, NodeId
 from weft.model.sizes import format_size
 from weft.runtime.local_channel import LocalChannel
@@ -63,10 +72,8 @@ _REPLACE_S = 15.0
 # How soon a removed machine notices that it may join again.
 _BANNED_S = 2.0
 _HEARTBEATS = "sending heartbeats"
-
-
-class _AnotherClusterError(Exception):
-    """The coordinator has another cluster than the one this incarnation belongs to."""
+# The errors that callers handle, or that end an incarnation whatever it holds.
+_FINAL = (ClusterNotFound, IncarnationRetired, NodeBanned, NodeNotFound)
 
 
 class Agent:
@@ -123,15 +130,20 @@ class Agent:
         self._announced = False
         self._joining = False
         self._rdma: RdmaRecord | None = None
+        self._holdings = Holdings()
+        self._forced = asyncio.Event()
+        self.has_lost_data = False
+        """Whether it has left with extents that no other node has."""
 
-    async def run(self, stop: asyncio.Event) -> None:
-        """Run until `stop` is set, then leave the cluster. Raises errors that no retry can fix."""
+    async def run(self, stop: asyncio.Event, forced: asyncio.Event | None = None) -> None:
+        """Run until `stop` is set, then leave the cluster; with `forced`, at once. Raises what no retry can fix."""
+        self._forced = forced or self._forced
         stopped = asyncio.ensure_future(stop.wait())
         try:
             while not stop.is_set():
                 try:
                     await self._run_incarnation(stopped)
-                except _AnotherClusterError:
+                except AnotherClusterError:
                     self._status_log.remark(
                         "the coordinator now runs a different cluster; joining it with a new incarnation"
                     )
@@ -166,6 +178,7 @@ class Agent:
                 assert self._restart is not None, "it has accepted the successor"
                 running = await self._restart.hand_over(*restart)
         finally:
+            self._holdings = Holdings()
             if running is not None:
                 await running.memory.close()
 
@@ -190,7 +203,8 @@ class Agent:
     async def _serve(self, running: Running, stopped: "asyncio.Future[Any]") -> tuple[LocalChannel, Running] | None:
         """Run the node's tasks until it has left, or until a successor is to get what this returns."""
         cluster_id, incarnation, memory, saved = running
-        settings, holdings = self._settings, Holdings(saved)
+        self._holdings = Holdings(saved)
+        settings, holdings = self._settings, self._holdings
         reservation_worker = ReservationWorker(
             holdings, memory, lend_bytes=settings.lend_bytes, clock=self._clock, status_log=self._status_log
         )
@@ -204,6 +218,7 @@ class Agent:
         )
         object_worker = self._object_worker(memory, reservation_worker, rtt_probe)
         heartbeats = HeartbeatSender(
+            cluster_id=cluster_id,
             node_id=settings.name,
             incarnation=incarnation,
             lend_bytes=settings.lend_bytes,
@@ -236,7 +251,7 @@ class Agent:
             tasks["following the secret"] = partial(
                 self._keyring.run, lambda report: self._runner.ask(self._coordinator.report_keyring(report))
             )
-        ready_to_go = asyncio.ensure_future(self._drained(stopped, holdings, heartbeats, engines))
+        ready_to_go = asyncio.ensure_future(self._drained(stopped, memory, heartbeats, engines))
         successor = asyncio.Future[LocalChannel]()
         if self._restart is not None:
             tasks["awaiting a restart"] = partial(
@@ -301,7 +316,7 @@ class Agent:
         return tasks
 
     async def _drained(
-        self, stopped: "asyncio.Future[Any]", holdings: Holdings, heartbeats: HeartbeatSender, engines: Engines | None
+        self, stopped: "asyncio.Future[Any]", memory: Memory, heartbeats: HeartbeatSender, engines: Engines | None
     ) -> None:
         """Return when the node may leave: its regions' memory has moved to others, and its engines are idle.
 
@@ -309,18 +324,14 @@ class Agent:
         engine does not finish? Every wait has a deadline, and then the node leaves anyway.
         """
         await asyncio.wait((stopped,))
-        if holdings.reserved_bytes and (drain_ms := self._settings.drain_ms):
-            if alone_bytes := holdings.alone_bytes:
-                self._status_log.remark(
-                    f"migrating {format_size(alone_bytes)} of regions to other nodes, for at most {drain_ms / 1000:g} s"
-                )
-            heartbeats.lend_nothing()
-            await wait_for_first(self._clock.sleep(drain_ms / 1_000), heartbeats.moved.wait())
+        if self._holdings.reserved_bytes and (drain_ms := self._settings.drain_ms):
+            migrating = migrate(self._holdings, heartbeats, memory, drain_ms / 1_000, self._clock, self._status_log)
+            await wait_for_first(migrating, self._forced.wait())
         if engines is None:
             return
         heartbeats.drain()
         await wait_for_first(self._clock.sleep(_LEAVE_S), heartbeats.draining_acknowledged.wait())
-        await wait_for_first(self._clock.sleep(DRAIN_MS_MAX / 1_000), engines.until_idle())
+        await wait_for_first(self._clock.sleep(DRAIN_MS_MAX / 1_000), engines.until_idle(), self._forced.wait())
 
     async def _join(self, incarnation: Incarnation) -> tuple[str, Memory]:
         """Find or found the cluster, start the memory server for it, and register with the server's port."""
@@ -390,9 +401,12 @@ class Agent:
         while True:
             try:
                 reply = await heartbeats.beat(wait_ms) if wait_ms == 0 else await heartbeats.beat()
+            except AnotherClusterError:
+                await self._await_own_cluster(cluster_id)
             except NodeNotFound:
-                self._status_log.remark(f"node {self._settings.name} was removed from the cluster; rejoining")
-                await self._join_again(port)
+                if await self._await_own_cluster(cluster_id):
+                    self._status_log.remark(f"node {self._settings.name} was removed from the cluster; rejoining")
+                    await self._join_again(port)
             except ClusterNotFound:
                 if self._settings.cloud is not None and self._settings.cloud.registers:
                     # The node API has no clusters: registering is enough, as after a coordinator's restart.
@@ -401,15 +415,14 @@ class Agent:
                     )
                     await self._join_again(port)
                 else:
-                    await self._wait_for_cluster(port)
+                    await self._wait_for_cluster(cluster_id)
+                    await self._join_again(port)
             except WeftError as error:
                 await self._pause_after(error)
             else:
                 wait_ms = 1
                 if reply is None:
                     continue
-                if reply.cluster_id != cluster_id:
-                    raise _AnotherClusterError
                 if self._keyring is not None:
                     self._keyring.notice(reply.keyring_version)
                 self._recovered()
@@ -468,23 +481,42 @@ class Agent:
         with contextlib.suppress(ClusterNotFound, NodeNotFound):
             await self._retry(lambda: join(self._coordinator, self._settings, port, rdma=self._rdma))
 
-    async def _wait_for_cluster(self, port: int) -> None:
-        """Wait until the destroyed cluster is founded again. This node must not found it by itself."""
-        self._status_log.begin(
-            "the cluster was destroyed, and this node's data is lost; waiting for the cluster to be recreated (start "
-            "`weft node` on any machine, or restart this node)"
+    async def _find_cluster_id(self) -> str | None:
+        """The cluster that the coordinator has now, if any."""
+        try:
+            return (await self._retry(lambda: self._coordinator.cluster(members=False))).cluster_id
+        except ClusterNotFound:
+            return None
+
+    async def _await_own_cluster(self, cluster_id: str) -> bool:
+        """Wait while the coordinator has another cluster, as after a start on the wrong data directory.
+
+        Returns whether there was nothing to wait for. Raises AnotherClusterError if this node has nothing to lose.
+        """
+        if (found := await self._find_cluster_id()) in (cluster_id, None):
+            return found is not None
+        if not self._holdings.reserved_bytes:
+            raise AnotherClusterError
+        self._status_log.remark(
+            f"the coordinator now runs a different cluster, and this node keeps its "
+            f"{format_size(self._holdings.reserved_bytes)} of regions; start the coordinator with its previous data "
+            "directory and WEFT_JOURNAL, or restart this node to discard them"
         )
-        while True:
+        while await self._find_cluster_id() != cluster_id:
             await self._clock.sleep(_PAUSE_LONGEST_S / 5)
-            try:
-                await self._runner.ask(join(self._coordinator, self._settings, port, rdma=self._rdma))
-            except (ClusterNotFound, NodeNotFound):
-                continue
-            except WeftError as error:
-                await self._pause_after(error)
-                continue
-            self._status_log.end("the cluster was recreated, and this node has joined it")
-            return
+        self._status_log.remark("the coordinator runs this node's cluster again")
+        return False
+
+    async def _wait_for_cluster(self, cluster_id: str) -> None:
+        """Wait until the coordinator has this node's cluster. This node must not found it by itself."""
+        self._status_log.remark(
+            "the coordinator has no cluster. If it was started on the wrong data directory, start it on the previous "
+            "one; if the cluster was destroyed, start `weft node` on any machine, or restart this node"
+        )
+        while await self._find_cluster_id() is None:
+            await self._clock.sleep(_PAUSE_LONGEST_S / 5)
+        if await self._await_own_cluster(cluster_id):
+            self._status_log.remark("the coordinator has a cluster again, and this node is joining it")
 
     async def _retry(self, flow: Callable[[], Flow[T]]) -> T:
         """Run a flow, and repeat it while the coordinator is away. Raises errors that waiting cannot fix."""
@@ -501,10 +533,11 @@ class Agent:
         """Pause after a temporary error, longer each time. Raises any other error.
 
         If the token of a node that has joined is refused, the token may have been replaced: read it again and retry.
+        A node that holds extents retries whatever a coordinator with wrong settings may cause.
         """
         if isinstance(error, Unauthorized) and self._announced and self._read_token is not None:
             self._coordinator.use_token(self._read_token())
-        elif not error.temporary:
+        elif not error.temporary and (not self._holdings.reserved_bytes or isinstance(error, _FINAL)):
             raise error
         self._status_log.begin(f"{error}; trying again until it answers")
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _PAUSE_LONGEST_S)
@@ -526,6 +559,7 @@ class Agent:
     async def _leave(self, holdings: Holdings) -> None:
         lost = holdings.regions_held()
         if lost:
+            self.has_lost_data = True
             named = ", ".join(f"{name} ({count})" for name, count in sorted(lost.items()))
             self._status_log.remark(f"node {self._settings.name} is leaving; regions that lose extents: {named}")
         try:
@@ -540,7 +574,7 @@ class Agent:
 
         A task that fails otherwise is restarted, because the lent memory would be lost with the process.
         """
-        refusals = (WeftError, _AnotherClusterError)
+        refusals = (WeftError, AnotherClusterError)
         running: list[asyncio.Future[Any]] = [
             start_background(name, work, self._status_log.failure, fatal=refusals if name == _HEARTBEATS else ())
             for name, work in tasks.items()

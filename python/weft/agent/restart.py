@@ -145,6 +145,7 @@ class Restart:
             return max(deadline_s - time.monotonic(), 0.01)
 
         listener, extents, files = lender.server.pause()
+        lender.forwarder.drain(left_s())  # The new process would not know what the other replicas lack.
         successor.send(State(FORMAT, running.incarnation, running.holdings, extents), left_s(), [listener, *files])
         successor.receive(Step, left_s())
         successor.send(Step(), left_s())

@@ -74,8 +74,7 @@ async def watch_sleep(
         if held_bytes and not heartbeats.moved.is_set():
             status_log.remark(
                 "regions were not migrated before this machine suspended, and were unavailable meanwhile "
-                "(NetworkManager disconnects at once); run `weft down` before a suspend, or create regions with "
-                "replicas=2"
+                "(NetworkManager disconnects at once); run `weft down` before a suspend if some have only one replica"
             )
         heartbeats.resume_lending()
 

@@ -17,13 +17,15 @@ class ArrayGrantBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     """A request to read and write an array's elements. `holder` is a readable name for the process.
 
     `failed` are lenders that did not respond under the grant of `generation`. If that is still current, their replicas
-    are dropped where others have the extent. A grant for `repair` may write to a sealed array.
+    are dropped where others have the extent. A grant for `repair` may write to a sealed array. With `forwards`, the
+    caller writes only to the first replica of each extent.
     """
 
     holder: Name
     failed: Annotated[list[NodeIdText], Meta(max_length=REGION_LENDERS_MAX)] = []
     generation: Count = 0
     repair: bool = False
+    forwards: bool = False
 
 
 class ArrayGrant(msgspec.Struct, frozen=True, kw_only=True):

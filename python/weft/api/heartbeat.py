@@ -23,6 +23,7 @@ from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.cache import CacheCounts
 from weft.model.engine_pool import POOLS_MAX
+from weft.model.followers import Followers
 from weft.model.object import REPLICA_COUNT_MAX
 
 BEAT_WAIT_MS: Final = 3_000
@@ -55,7 +56,7 @@ class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     `torn` is not 0 if the last flush was interrupted. Replicas with the same number have the same content. A copy is
     `provisional` if a program wrote to it while it was made: its content is useless if that program ends without a
-    flush.
+    flush. The first replica of a sealed or mapped array is `unsettled` while the others may still differ from it.
     """
 
     region_id: RegionIdText
@@ -64,6 +65,7 @@ class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     error: Sentence | None = None
     torn: Count = 0
     provisional: bool = False
+    unsettled: bool = False
 
 
 class PeerReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -221,6 +223,7 @@ class TargetExtent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
     `copy_from` is set if the node has to make a copy of it. `is_alone` says that no other node has its content.
     `is_backed` says that the node has reported it as ready: if the node does not hold it any more, its content is lost.
+    `followers` is set for the first replica of an array's extent.
     """
 
     region_id: str
@@ -231,6 +234,7 @@ class TargetExtent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     copy_from: ExtentSource | None = None
     is_alone: bool = True
     is_backed: bool = False
+    followers: Followers | None = None
 
 
 class CopyOrder(msgspec.Struct, frozen=True, kw_only=True):

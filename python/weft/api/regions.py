@@ -41,8 +41,9 @@ described(PRINTABLE, "printable ASCII text")
 class RegionBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """A region to plan.
 
-    `lenders` is the largest number of machines to spread it over, and `replicas` on how many of them each part is. A
-    `temporary` region is deleted when its last attachment closes. `borrower` is the host name of a machine that the
+    `lenders` is the largest number of machines to spread it over, and `replicas` on how many of them each part is.
+    "default" is two, or one while the pool has one machine. A `temporary` region is deleted when its last attachment
+    closes, and has one replica unless that is given. `borrower` is the host name of a machine that the
     region is to relieve: its own lenders take only what does not fit elsewhere. With `array`, it holds an array or a
     shared value.
     """
@@ -50,10 +51,16 @@ class RegionBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     name: RegionNameText
     size_bytes: PositiveCount
     lenders: Annotated[int, Meta(ge=1, le=REGION_LENDERS_MAX)] | None = None
-    replicas: Annotated[int, Meta(ge=1, le=REGION_REPLICAS_MAX)] = 1
+    replicas: Annotated[int, Meta(ge=1, le=REGION_REPLICAS_MAX)] | Literal["default"] | None = None
     temporary: bool = False
     borrower: Name | None = None
     array: ArrayDescription | None = None
+
+
+class ReplicasBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The least number of replicas that a region is to keep."""
+
+    replicas: Annotated[int, Meta(ge=1, le=REGION_REPLICAS_MAX)]
 
 
 class AttachmentBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -219,6 +226,7 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     `silent` are lenders that are unresponsive. Their part of the region cannot be read until they do. `alias` is the
     name of a shared value, by which its region is found too. `created_by` is `USER@HOST`, as the client reported it.
+    With `interrupted_flush`, it is damaged because it mixes old and new pages.
     """
 
     name: str
@@ -239,6 +247,8 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     array: ArrayDescription | None = None
     alias: str | None = None
     created_by: str | None = None
+    has_default_replicas: bool = False
+    interrupted_flush: bool = False
 
     @property
     def is_unreachable(self) -> bool:
@@ -309,6 +319,7 @@ def region_info(
         created_at=iso_time(region.created_at_ms),
         replicas=region.replicas_wanted,
         silent=list(silent),
+        interrupted_flush=False,
     )
 
 
@@ -406,6 +417,15 @@ REGIONS: Final[tuple[Route, ...]] = (
         body=EmptyBody,
         reply=RegionInfo,
         errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionInUse, *WRITE_ERRORS),
+    ),
+    Route(
+        operation="add_replicas",
+        method="POST",
+        path="/regions/{name}/replicas",
+        summary="Raise a region's number of replicas. The copies are made in the background.",
+        body=ReplicasBody,
+        reply=RegionInfo,
+        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.CapacityExceeded, *WRITE_ERRORS),
     ),
     Route(
         operation="open_attachment",

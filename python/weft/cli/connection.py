@@ -33,6 +33,11 @@ replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.opti
     show_default=True,
     help="Store each page on this many machines.",
 )
+named_replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
+    "--replicas",
+    type=click.IntRange(min=1, max=REGION_REPLICAS_MAX),
+    help="Store it on this many machines; by default WEFT_REPLICAS, or 2 once the pool has two machines.",
+)
 
 # Long enough for a coordinator that is just starting, and short enough for a person who waits.
 PATIENCE_S = 2.0

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import click
 
-from weft.cli.connection import replicas_option, with_cluster
+from weft.cli.connection import named_replicas_option, with_cluster
 from weft.cli.failure import CommandFailed
 from weft.client import Cluster
 from weft.client.objects.file_target import own_descriptor
@@ -17,7 +17,7 @@ from weft.model.url_redaction import redact
 @click.command()
 @click.argument("source")
 @click.argument("name", required=False)
-@replicas_option
+@named_replicas_option
 @click.option("--replace", is_flag=True, help="Replace an array or a shared value of that name.")
 @click.option(
     "--tensors",
@@ -25,7 +25,9 @@ from weft.model.url_redaction import redact
     help="The type of the values in a safetensors file; by default torch, if it is installed.",
 )
 @with_cluster
-def load(source: str, name: str | None, replicas: int, replace: bool, tensors: str | None, cluster: Cluster) -> None:
+def load(
+    source: str, name: str | None, replicas: int | None, replace: bool, tensors: str | None, cluster: Cluster
+) -> None:
     """Load an array, a table or a model into the pool.
 
     SOURCE is a path or an fsspec URL of a .npy, .npz, safetensors, Parquet or Arrow IPC file, or of a folder of Parquet

@@ -6,12 +6,13 @@ from contextlib import nullcontext
 import click
 from rich.table import Table
 
-from weft.cli.connection import end_without_nodes, json_option, replicas_option, with_cluster
+from weft.cli.connection import end_without_nodes, json_option, named_replicas_option, with_cluster
 from weft.cli.failure import CommandFailed
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, format_count, new_table, print_json
 from weft.cli.state_words import region_state, region_title
 from weft.client import AttachmentInfo, Cluster, ExtentInfo, RegionInfo
+from weft.client.regions.deletion import fence_deleted
 from weft.model.errors import RegionInUse
 from weft.model.sizes import format_size
 
@@ -49,10 +50,12 @@ def list_regions(cluster: Cluster, as_json: bool) -> None:
 @click.argument("name")
 @click.argument("size")
 @click.option("--lenders", type=click.IntRange(min=1), help="Stripe it across at most this many machines.")
-@replicas_option
+@named_replicas_option
 @with_cluster
 @json_option
-def create_region(name: str, size: str, lenders: int | None, replicas: int, cluster: Cluster, as_json: bool) -> None:
+def create_region(
+    name: str, size: str, lenders: int | None, replicas: int | None, cluster: Cluster, as_json: bool
+) -> None:
     """Create a region and wait until its lenders have reserved the memory."""
     made = cluster.region(name, size=size, lenders=lenders, replicas=replicas).wait_ready()
     if as_json:
@@ -115,10 +118,12 @@ def unseal_region(name: str, cluster: Cluster) -> None:
 @json_option
 def delete_region(name: str, force: bool, cluster: Cluster, as_json: bool) -> None:
     """Delete a region and return the memory to its lenders."""
+    info = cluster.ask(cluster.coordinator.region(name))
     try:
         cluster.ask(cluster.coordinator.delete_region(name, force=force))
     except RegionInUse as error:
         raise CommandFailed(f"{error}; --force closes them and discards their unflushed writes") from error
+    fence_deleted(cluster, info)
     if as_json:
         print_json({"status": "deleting", "name": name}, on_one_line=True)
     else:

@@ -1,12 +1,14 @@
 """`weft region load|save|copy`: moves content between files and regions."""
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 import click
 
-from weft.cli.connection import replicas_option, with_cluster
+from weft import config
+from weft.cli.connection import named_replicas_option, with_cluster
 from weft.cli.failure import CommandFailed
 from weft.cli.paths import FilePath
 from weft.cli.region import region
@@ -25,9 +27,9 @@ _PART_BYTES = 8 << 20
 @region.command("load")
 @click.argument("file", type=FilePath(exists=True, dir_okay=False))
 @click.argument("name")
-@replicas_option
+@named_replicas_option
 @with_cluster
-def load_region(file: Path, name: str, replicas: int, cluster: Cluster) -> None:
+def load_region(file: Path, name: str, replicas: int | None, cluster: Cluster) -> None:
     """Create a sealed region from a file's bytes. A file that `weft region save` wrote of an array is one again."""
     size_bytes = file.stat().st_size
     if not size_bytes:
@@ -67,9 +69,9 @@ def save_region(name: str, file: Path, cluster: Cluster) -> None:
 @region.command("copy")
 @click.argument("source")
 @click.argument("name")
-@replicas_option
+@named_replicas_option
 @with_cluster
-def copy_region(source: str, name: str, replicas: int, cluster: Cluster) -> None:
+def copy_region(source: str, name: str, replicas: int | None, cluster: Cluster) -> None:
     """Copy a sealed region to a new sealed region."""
     original = cluster.region(source)
     with attach_unmapped(cluster, original.name) as content:
@@ -95,7 +97,7 @@ def _make(
     cluster: Cluster,
     name: str,
     size_bytes: int,
-    replicas: int,
+    replicas: int | None,
     read: Callable[[int, int], bytes | memoryview],
     array: ArrayDescription | None = None,
 ) -> Region:
@@ -103,7 +105,8 @@ def _make(
     if any(name in (one.name, one.info.alias) for one in cluster.regions()):
         raise CommandFailed(f"region {name!r} already exists; choose another name")
     if array is not None:
-        cluster.ask(cluster.coordinator.plan_array(name, size_bytes, array, replicas, temporary=False))
+        wanted = config.replicas_of_new_data(os.environ, replicas)
+        cluster.ask(cluster.coordinator.plan_array(name, size_bytes, array, wanted, temporary=False))
     made = cluster.region(name, size=size_bytes, replicas=replicas)
     try:
         with (

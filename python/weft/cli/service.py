@@ -26,6 +26,7 @@ from weft.cli.up.lock import running_node, running_pid
 from weft.cli.up.rejoining import readmit
 from weft.cometbft.program import find_program
 from weft.config.chain import is_member
+from weft.model.constants import MIGRATION_S_MAX
 from weft.model.errors import Misconfigured
 
 UNIT: Final = "weft.service"
@@ -192,7 +193,7 @@ Restart=on-failure
 RestartSec=5
 KillMode=mixed
 OOMPolicy=continue
-TimeoutStopSec={DOWN_S:.0f}
+TimeoutStopSec={MIGRATION_S_MAX + DOWN_S:.0f}
 LimitNOFILE=65536
 NoNewPrivileges=yes
 

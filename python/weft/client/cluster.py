@@ -22,6 +22,7 @@ from weft.client.objects.object_transfers import Objects
 from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.pickled_address import Origin, origin_of, url_from
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
+from weft.client.regions.more_replicas import with_replicas
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_room
 from weft.client.security import configure_tls, current_secret, secret_bytes
@@ -136,7 +137,7 @@ class Cluster(Session):
         dtype: "DTypeLike | None" = None,
         *,
         data: Any = None,
-        replicas: int = 1,
+        replicas: int | None = None,
         temporary: bool = False,
         replace: bool = False,
     ) -> "Array":
@@ -148,14 +149,16 @@ class Cluster(Session):
             dtype: Default: that of `data`, or float64.
             data: Create it as a copy of anything with a shape, a dtype and slicing, such as an array of zarr, h5py or
                 Dask. It is copied in blocks, and unless it is temporary, the name appears when that is done.
-            replicas: With 2, it survives the loss of any machine. Unless it is sealed, failover needs the coordinator.
+            replicas: The least number of copies. This returns once an existing array has them. Default: WEFT_REPLICAS,
+                or else 2, so that it survives the loss of any machine; 1 if it is temporary, and until the pool has a
+                second machine.
             temporary: Delete it with the last handle that this method has returned for it, in any process.
             replace: With `data`, replace an array or a shared value of this name.
 
         Raises:
             RegionNotFound: It does not exist, and neither `shape` nor `data` is given.
             RegionExists: `data` is given for an existing name, without `replace`.
-            BadArgument: It exists with another shape, dtype or number of replicas. This is a ValueError.
+            BadArgument: It exists with another shape or dtype, or is not temporary. This is a ValueError.
             TypeError: The dtype contains objects.
             ArrayTooLarge: The pool is full. This is a MemoryError.
 
@@ -166,21 +169,25 @@ class Cluster(Session):
         """
         from weft.client.arrays.handles import create_from_data, open_array
 
+        wanted = config.replicas_of_new_data(os.environ, replicas, temporary=temporary)
         if data is not None:
             replaces: Replaces = "array or value" if replace else "nothing"
             return create_from_data(
-                self, self._array_link, name, shape, dtype, data, replicas, replaces, temporary=temporary
+                self, self._array_link, name, shape, dtype, data, wanted, replaces, temporary=temporary
             )
         if replace:
             raise BadArgument(f"replace=True needs data; to start with zeros again, call delete({name!r}) first")
-        return open_array(self, self._array_link, name, shape, dtype, replicas, temporary=temporary)
+        array = open_array(self, self._array_link, name, shape, dtype, wanted, temporary=temporary)
+        if replicas is not None and replicas > 1:
+            with_replicas(self, array.region.info, replicas)
+        return array
 
     def load(
         self,
         source: "str | os.PathLike[str]",
         name: str | None = None,
         *,
-        replicas: int = 1,
+        replicas: int | None = None,
         replace: bool = False,
         tensors: str | None = None,
         storage_options: "Mapping[str, Any] | None" = None,
@@ -215,7 +222,7 @@ class Cluster(Session):
         Args:
             source: A path or an fsspec URL.
             name: It appears only when everything is loaded. Default: the file's name without its suffix.
-            replicas: The number of copies, on different machines.
+            replicas: The number of copies, as for `array`.
             replace: Replace an array or a shared value of this name.
             tensors: For safetensors, "torch" or "numpy". Default: "torch" if PyTorch is installed.
             storage_options: Passed to fsspec.
@@ -236,7 +243,8 @@ class Cluster(Session):
 
         location = Location.of(source, storage_options)
         name = default_name(location) if name is None else name
-        load(self, location, name, replicas, "array or value" if replace else "nothing", tensors)
+        wanted = config.replicas_of_new_data(os.environ, replicas)
+        load(self, location, name, wanted, "array or value" if replace else "nothing", tensors)
         info = self.ask(self.coordinator.region(name))
         return self.array(name) if is_array(info) else SharedValue(self, info)
 
@@ -305,7 +313,7 @@ class Cluster(Session):
             return None
         return info if is_named(info) else None
 
-    def share(self, name: str, value: object, *, replicas: int = 1, allow_pickle: bool = False) -> None:
+    def share(self, name: str, value: object, *, replicas: int | None = None, allow_pickle: bool = False) -> None:
         """Copy a value into cluster memory, and publish it. It replaces an earlier one atomically.
 
         `shared` returns each type as follows:
@@ -327,7 +335,7 @@ class Cluster(Session):
         Args:
             name: The name for `shared` and `delete`.
             value: A NumPy, pandas, Arrow, Polars or PyTorch value, a Python scalar, or a dict, list or tuple of those.
-            replicas: The number of copies, on different machines.
+            replicas: The number of copies, as for `array`.
             allow_pickle: Pickle the parts of other types.
 
         Raises:
@@ -339,7 +347,7 @@ class Cluster(Session):
         """
         from weft.client.sharing.publishing import publish
 
-        publish(self, name, value, replicas, allow_pickle=allow_pickle)
+        publish(self, name, value, config.replicas_of_new_data(os.environ, replicas), allow_pickle=allow_pickle)
 
     def shared(
         self, name: str, *, local: int | str | None = None, copy: bool = False, allow_pickle: bool = False
@@ -416,7 +424,7 @@ class Cluster(Session):
         size: int | str | None = None,
         *,
         lenders: int | None = None,
-        replicas: int = 1,
+        replicas: int | None = None,
         temporary: bool = False,
         elsewhere: bool = False,
     ) -> Region:
@@ -425,14 +433,14 @@ class Cluster(Session):
         Args:
             name: Its name in the cluster.
             size: Create it with this size, in bytes or as in "2GiB", unless it exists.
-            lenders: Stripe it over at most this many machines.
-            replicas: With 2, it survives the failure of any one machine.
+            lenders: Stripe it over at most this many machines, or as many as its default replicas need.
+            replicas: The least number of copies, as for `array`.
             temporary: Delete it when its last attachment closes, even if that program was killed.
             elsewhere: Store on this machine only what does not fit on others.
 
         Raises:
             RegionNotFound: It does not exist, and no size is given.
-            BadArgument: It exists with a different size or number of replicas.
+            BadArgument: It exists with a different size, or is not temporary.
 
         >>> cluster.region("scratch", size="4MiB").size_bytes
         4194304
@@ -445,13 +453,16 @@ class Cluster(Session):
                     name,
                     size_bytes,
                     lenders,
-                    replicas,
+                    config.replicas_of_new_data(os.environ, replicas, temporary=temporary),
                     temporary=temporary,
                     borrower=socket.gethostname() if elsewhere else None,
                 )
             )
 
-        return Region(self, with_room(self, find_or_plan))
+        info = with_room(self, find_or_plan)
+        if temporary and not info.temporary:
+            raise BadArgument(f"region {name!r} exists and is not temporary; omit `temporary`, or choose another name")
+        return Region(self, with_replicas(self, info, replicas))
 
     def regions(self) -> list[Region]:
         """List the regions."""

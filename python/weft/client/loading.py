@@ -16,6 +16,7 @@ from weft.client.formats.safetensors import TensorReader
 from weft.client.session import Session
 from weft.client.sharing.stored_arrays import store_arrays, with_metadata
 from weft.model.errors import BadArgument, WeftError
+from weft.model.region import Replicas
 from weft.model.url_redaction import redact, redacted_errors
 
 
@@ -26,7 +27,9 @@ def default_name(source: Location) -> str:
     return re.sub(r"[^A-Za-z0-9_.-]", "_", stem)[:128]
 
 
-def load(session: Session, source: Location, name: str, replicas: int, replaces: Replaces, tensors: str | None) -> None:
+def load(
+    session: Session, source: Location, name: str, replicas: Replicas, replaces: Replaces, tensors: str | None
+) -> None:
     """Raises BadArgument with the cause if the source cannot be read, and OSError if it cannot be opened."""
     if tensors not in (None, "torch", "numpy"):
         raise BadArgument(f"tensors must be 'torch' or 'numpy', not {tensors!r}")

@@ -20,7 +20,14 @@ from weft.config.addresses import (
 )
 from weft.config.announcement import Announcement, is_discovery_on, read_announcement, write_announcement
 from weft.config.availability import read_availability_policy
-from weft.config.client import coordinator_url, coordinator_urls, lend_command, names_coordinator, rdma_choice
+from weft.config.client import (
+    coordinator_url,
+    coordinator_urls,
+    lend_command,
+    names_coordinator,
+    rdma_choice,
+    replicas_of_new_data,
+)
 from weft.config.committee import CommitteeSettings, read_committee_settings
 from weft.config.coordinator import (
     HEARTBEAT_S,

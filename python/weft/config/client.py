@@ -2,6 +2,7 @@
 
     WEFT_COORDINATOR   the coordinators' URLs; without it, COORDINATOR_HOST and COORDINATOR_PORT, or ORCHD_ADDR
     WEFT_RDMA          auto (the default), on, off, or the name of a device
+    WEFT_REPLICAS      the replicas of new named data
 
 docs/reference/variables.md lists every variable with its default.
 """
@@ -17,6 +18,7 @@ from weft.config.reading import text_of
 from weft.config.tls import is_tls_set
 from weft.model.constants import COORDINATOR_HOST, COORDINATOR_PORT
 from weft.model.errors import Misconfigured
+from weft.model.region import REGION_REPLICAS_MAX, Replicas
 
 
 def coordinator_urls(env: Mapping[str, str], given: str | None = None) -> tuple[str, ...]:
@@ -34,6 +36,20 @@ def coordinator_urls(env: Mapping[str, str], given: str | None = None) -> tuple[
 def coordinator_url(env: Mapping[str, str]) -> str:
     """The first of them."""
     return coordinator_urls(env)[0]
+
+
+def replicas_of_new_data(env: Mapping[str, str], given: int | None, *, temporary: bool = False) -> Replicas:
+    """The given number, or else one for temporary data, or else the default. Raises `Misconfigured`."""
+    if given is not None:
+        return given
+    if temporary:
+        return 1
+    if not (text := text_of(env, "WEFT_REPLICAS")):
+        return "default"
+    if text not in map(str, range(1, REGION_REPLICAS_MAX + 1)):
+        message = f"WEFT_REPLICAS must be a number from 1 to {REGION_REPLICAS_MAX}, not {text[:20]!r}"
+        raise Misconfigured(message, variable="WEFT_REPLICAS")
+    return int(text)
 
 
 def names_coordinator(env: Mapping[str, str]) -> bool:

@@ -101,6 +101,7 @@ class CoordinatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     profile: Profile
     is_secret_kept: bool = False
     journal_wait_s: int = 0
+    is_journal_given: bool = False
 
     @property
     def secret(self) -> bytes:
@@ -149,6 +150,7 @@ def read_coordinator_settings(
         port=COORDINATOR_PORT if bind_port is None else bind_port,
         data_dir=make_directory(directory),
         journal=place,
+        is_journal_given=journal is not None or bool(text_of(env, "WEFT_JOURNAL")),
         advertise=_advertised(env, advertise),
         term_lease_ms=_given(env, "WEFT_TERM_LEASE_MS"),
         keyring=keyring,

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from types import NoneType
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from weft.api.arrays import ArrayGrant, ArrayGrantBody, PublishBody
 from weft.api.caches import CacheBody, CacheDeletedBody, CacheInfo, CacheList
@@ -17,7 +17,6 @@ from weft.api.chain import ChainStatus
 from weft.api.cluster import ClusterBody, ClusterCreated, ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointBody, EndpointInfo, EndpointList, EndpointRegisteredBody
 from weft.api.engine_nodes import RegistrationBody, RegistrationReply
-from weft.api.errors import NO_SUCH_FIELD
 from weft.api.heartbeat import BeatBody, BeatReply
 from weft.api.names import NameBody, NameInfo, NameList, NameRemoved
 from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody, NodeStanding
@@ -38,6 +37,7 @@ from weft.api.regions import (
     RegionDeleting,
     RegionInfo,
     RegionList,
+    ReplicasBody,
 )
 from weft.api.secret import KeyringReport, KeyringTarget
 from weft.coordinator_client.call import ApiCall, path_names
@@ -56,8 +56,9 @@ from weft.model.errors import (
     TimedOut,
 )
 from weft.model.object_name import FileAttributes
-from weft.model.region import reserve_ms_max
+from weft.model.region import Replicas, reserve_ms_max
 from weft.model.sizes import format_sizes
+from weft.model.version import VERSION
 
 if TYPE_CHECKING:
     # The HTTP client works without the Rust core, which the data plane imports.
@@ -194,7 +195,7 @@ class CoordinatorApi:
         lenders_max: int | None = None,
         patience_s: float | None = None,
         *,
-        replicas: int = 1,
+        replicas: Replicas = 1,
         temporary: bool = False,
         borrower: str | None = None,
     ) -> Flow[RegionInfo]:
@@ -212,26 +213,30 @@ class CoordinatorApi:
             temporary=temporary,
             borrower=borrower,
         )
-        try:
-            return (yield from self._ask("plan_region", RegionInfo, patience_s, body=body))
-        except InvalidField as error:
-            if borrower is None or NO_SUCH_FIELD not in str(error):
-                raise
-            # An earlier version treats all lenders alike.
-            body = replace(body, borrower=None)
-            return (yield from self._ask("plan_region", RegionInfo, patience_s, body=body))
+        return (yield from self._plan(body, patience_s))
 
     def plan_array(
-        self, name: str, size_bytes: int, array: ArrayDescription, replicas: int, *, temporary: bool
+        self, name: str, size_bytes: int, array: ArrayDescription, replicas: Replicas, *, temporary: bool
     ) -> Flow[RegionInfo]:
         """Create the region of an array or a shared value. Raises as `plan_region` does, and NotSupported."""
         body = RegionBody(name=name, size_bytes=size_bytes, replicas=replicas, temporary=temporary, array=array)
+        return self._plan(body, None)
+
+    def _plan(self, body: RegionBody, patience_s: float | None) -> Flow[RegionInfo]:
         try:
-            return (yield from self._ask("plan_region", RegionInfo, None, body=body))
+            return (yield from self._ask("plan_region", RegionInfo, patience_s, body=body))
         except InvalidField as error:
-            if NO_SUCH_FIELD not in str(error):
+            if body.replicas != "default" or error.facts.get("field") != "replicas":
                 raise
-            raise NotSupported("the coordinator runs a version without arrays; upgrade Weft there") from None
+            health = yield from self.health(patience_s)
+            raise NotSupported(
+                f"the coordinator runs Weft {health.version}, without default replicas, and this program "
+                f"{VERSION}; upgrade the coordinator, or set WEFT_REPLICAS"
+            ) from None
+
+    def add_replicas(self, name: str, replicas: int) -> Flow[RegionInfo]:
+        """Raise a region's number of replicas. Raises CapacityExceeded."""
+        return self._ask("add_replicas", RegionInfo, None, name, body=ReplicasBody(replicas=replicas))
 
     def grant_array(self, name: str, body: ArrayGrantBody) -> Flow[ArrayGrant]:
         """A grant for the elements of an array. Giving up a failed lender waits for the heartbeats of the others."""
@@ -247,7 +252,7 @@ class CoordinatorApi:
         name: str,
         size_bytes: int | None,
         lenders_max: int | None = None,
-        replicas: int = 1,
+        replicas: Replicas = 1,
         *,
         temporary: bool = False,
         borrower: str | None = None,
@@ -255,8 +260,7 @@ class CoordinatorApi:
         """Return the region of that name, and create it if it does not exist and a size is given.
 
         If the region is being deleted and a size is given, waits until it is gone; raises TimedOut if that takes too
-        long. Raises RegionNotFound without a size, and BadArgument when the region exists with another size or other
-        replicas. One replica is the default, so it accepts any number.
+        long. Raises RegionNotFound without a size, and BadArgument when the region exists with another size.
         """
         try:
             found = yield from (self.region(name) if size_bytes is None else self.region_after_deletion(name))
@@ -275,7 +279,7 @@ class CoordinatorApi:
             except RegionExists:
                 # Another program created it in the meantime.
                 found = yield from self.region(name)
-        _check_size_and_replicas(found, size_bytes, replicas)
+        _check_size(found, size_bytes)
         return found
 
     def region_after_deletion(self, name: str) -> Flow[RegionInfo]:
@@ -517,7 +521,7 @@ def _still_exists(name: str, limit_s: float) -> TimedOut:
     )
 
 
-def _check_size_and_replicas(found: RegionInfo, size_bytes: int | None, replicas: int) -> None:
+def _check_size(found: RegionInfo, size_bytes: int | None) -> None:
     if size_bytes is not None and found.size_bytes != size_bytes:
         exists, wanted = format_sizes(found.size_bytes, size_bytes)
         raise BadArgument(
@@ -526,14 +530,6 @@ def _check_size_and_replicas(found: RegionInfo, size_bytes: int | None, replicas
             region=found.name,
             size_bytes=found.size_bytes,
             wanted_bytes=size_bytes,
-        )
-    if replicas not in (1, found.replicas):
-        raise BadArgument(
-            f"region {found.name!r} exists with replicas={found.replicas}, not {replicas}; "
-            "omit `replicas` to use it as it is, or choose another name",
-            region=found.name,
-            replicas=found.replicas,
-            wanted_replicas=replicas,
         )
 
 

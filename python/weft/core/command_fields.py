@@ -64,8 +64,9 @@ _OF_FIELD: Final[dict[type, dict[str, Any]]] = {
     commands.PlanRegion: {
         "size_bytes": _number(1),
         "lenders_max": _number(1, REGION_LENDERS_MAX) | None,
-        "replicas": _number(1, REGION_REPLICAS_MAX),
+        "replicas": _number(1, REGION_REPLICAS_MAX) | None,
     },
+    commands.AddReplicas: {"replicas": _number(1, REGION_REPLICAS_MAX)},
     commands.RegisterObject: {"replicas_wanted": _number(1, REPLICA_COUNT_MAX)},
     commands.RequestReceipt: {"workload_id": _bytes(32), "blob_hash": _bytes(32)},
     commands.DefineCache: {"size_bytes": _number(MIB) | None},

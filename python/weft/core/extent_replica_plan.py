@@ -1,6 +1,6 @@
 """Decides which replicas of extents to make, move and give up. Pure functions.
 
-For each extent of a usable region, in this order:
+A region with the default number of replicas first follows the number of machines. Then, for each extent:
 
     1. a replica on a node that is offline is given up if another one has all that was flushed, or the node has lost it
     2. a copy takes its next step: it fetches its content once it has memory and every writer writes to it too, and
@@ -29,9 +29,10 @@ from weft.core.holdings import target_extents
 from weft.core.lender_reports import LenderReport
 from weft.core.region import USABLE_STATES, can_lend, mapping_attachments
 from weft.core.relieved_machines import RelievedNodes
+from weft.core.replica_count import due_replicas, machine_of
 from weft.core.state import View
 from weft.model.attachment import Mode
-from weft.model.commands import BeginExtentCopy, Command, DropReplica, FinishExtentCopy, PlanExtentCopy
+from weft.model.commands import AdjustReplicas, BeginExtentCopy, Command, DropReplica, FinishExtentCopy, PlanExtentCopy
 from weft.model.ids import AttachmentId, Generation, NodeId, RegionId
 from weft.model.node import Node, NodeStatus
 from weft.model.region import Extent, ExtentCopy, Region, Replica
@@ -116,7 +117,7 @@ def is_at_rest(view: View, region: Region) -> bool:
     """Whether nothing can be due for a region: every extent has the wanted number of replicas, all on good nodes."""
     if region.state not in USABLE_STATES or region.copies:
         return region.state not in USABLE_STATES
-    return all(
+    return due_replicas(view, region) == region.replicas_wanted and all(
         len(extent.replicas) == region.replicas_wanted
         and all(_is_good(view, replica) and not _excess_bytes(view, replica) for replica in extent.replicas)
         for extent in region.layout.extents()
@@ -155,7 +156,7 @@ def held_memory(view: View, node_id: NodeId, silent: frozenset[NodeId]) -> HeldM
         if not others:
             alone[held.region.name] += 1
         is_being_copied = any(copy.index == held.extent.index for copy in held.region.copies)
-        is_copied = len(others) >= held.region.replicas_wanted
+        is_copied = len(others) >= due_replicas(view, held.region)
         copied += is_copied
         if is_being_copied or is_copied or _taker(view, held.region, held.extent, takers):
             movable += 1
@@ -171,6 +172,9 @@ def due(view: View, regions: list[Region], busy: Counter[NodeId], seen: Seen) ->
     takers = _Takers(view, seen.silent)
     for region in regions:
         if region.state not in USABLE_STATES:
+            continue
+        if due_replicas(view, region) != region.replicas_wanted:
+            commands.append(AdjustReplicas(region_id=region.region_id))
             continue
         for extent in region.layout.extents():
             if extent.index in region.lost_extents:
@@ -217,6 +221,8 @@ def _due_for(
         taker = _taker(view, region, extent, takers, busy, seen)
         if move is not None and len(good) == len(there) - 1 and any(_leaves(replica, move) for replica in there):
             taker = view.nodes.get(move.target)
+            if taker is not None and machine_of(view, taker) in _barred_machines(view, region, good):
+                taker = None
         if taker is not None and taker.incarnation is not None and _may_copy(region, extent, taker, seen):
             busy[taker.node_id] += 1
             replica = Replica(node_id=taker.node_id, incarnation=taker.incarnation)
@@ -319,10 +325,13 @@ def _taker(
     failed_at = None if seen is None else seen.failed_at.get((region.region_id, extent.index))
     relieved = frozenset[NodeId]() if seen is None else seen.relieved.get(region.region_id, frozenset())
     avoided = frozenset[NodeId]() if seen is None else seen.avoided
+    staying = (one for one in extent.replicas if _is_good(view, one) and not _excess_bytes(view, one))
+    barred = _barred_machines(view, region, staying)
     able = [
         node
         for node in takewhile(lambda node: node.free_bytes >= extent.size_bytes, takers.by_room)
         if node.node_id not in taken
+        and machine_of(view, node) not in barred
         and busy.get(node.node_id, 0) < EXTENT_COPIES_PER_NODE_MAX
         and (seen is None or _may_copy(region, extent, node, seen))
     ]
@@ -338,6 +347,14 @@ def _taker(
         ),
         default=None,
     )
+
+
+def _barred_machines(view: View, region: Region, staying: Iterable[Replica]) -> set[tuple[str, str]]:
+    """The machines that get no further replica of an extent. Only a number that a program gave counts nodes instead."""
+    if not region.has_default_replicas or region.replicas_wanted == 1:
+        return set()
+    nodes = (view.nodes.get(replica.node_id) for replica in staying)
+    return {machine_of(view, node) for node in nodes if node is not None}
 
 
 def _is_there(view: View, replica: Replica) -> bool:

@@ -19,12 +19,29 @@ from weft.core.holdings import (
     without_filling_copies,
     without_replica,
 )
-from weft.core.region import USABLE_STATES
+from weft.core.region import USABLE_STATES, can_lend, usable_region
+from weft.core.replica_count import due_replicas
 from weft.core.state import Draft, View
-from weft.model.commands import BeginExtentCopy, DropReplica, FinishExtentCopy, PlanExtentCopy
-from weft.model.events import Event, ExtentCopied, ExtentCopyBegun, ExtentCopyPlanned, ExtentReplicaDropped
+from weft.model.commands import (
+    AddReplicas,
+    AdjustReplicas,
+    BeginExtentCopy,
+    DropReplica,
+    FinishExtentCopy,
+    PlanExtentCopy,
+)
+from weft.model.errors import CapacityExceeded
+from weft.model.events import (
+    Event,
+    ExtentCopied,
+    ExtentCopyBegun,
+    ExtentCopyPlanned,
+    ExtentReplicaDropped,
+    ReplicasChanged,
+)
 from weft.model.ids import NodeId, RegionId
 from weft.model.region import Extent, ExtentCopy, Region
+from weft.model.sizes import format_size
 
 
 def decide_plan_extent_copy(view: View, command: PlanExtentCopy, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
@@ -70,6 +87,48 @@ def decide_drop_replica(view: View, command: DropReplica, context: DecisionConte
             region_id=region.region_id, index=extent.index, node_id=command.node_id, reason=command.reason
         ),
     )
+
+
+def decide_add_replicas(view: View, command: AddReplicas, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
+    """Raise the number of replicas. Refuses it if the lenders have no room for them."""
+    region = usable_region(view, command.name)
+    if command.replicas <= region.replicas_wanted:
+        return ()
+    free_bytes = {node.node_id: node.free_bytes for node in view.nodes.values() if can_lend(node, frozenset())}
+    for extent in region.layout.extents():
+        if extent.index in region.lost_extents:
+            continue
+        holders = {replica.node_id for replica in extent.replicas}
+        takers = sorted(free_bytes.keys() - holders, key=lambda node_id: (-free_bytes[node_id], node_id))
+        takers = [node_id for node_id in takers if free_bytes[node_id] >= extent.size_bytes]
+        if len(holders) + len(takers) < command.replicas:
+            raise CapacityExceeded(
+                f"{command.name!r} cannot get {command.replicas} replicas, because too few other lenders have "
+                f"{format_size(extent.size_bytes)} free; lend more with `weft node --lend SIZE` on another machine",
+                wanted_bytes=region.size_bytes,
+                free_bytes=sum(free_bytes.values()),
+            )
+        for node_id in takers[: max(0, command.replicas - len(holders))]:
+            free_bytes[node_id] -= extent.size_bytes
+    return (ReplicasChanged(region_id=region.region_id, replicas_wanted=command.replicas, is_default=False),)
+
+
+def decide_adjust_replicas(view: View, command: AdjustReplicas, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
+    """Set the default number of replicas for the pool as it is now. A repeated command changes nothing."""
+    region = view.regions.get(command.region_id)
+    if region is None or (replicas := due_replicas(view, region)) == region.replicas_wanted:
+        return ()
+    return (ReplicasChanged(region_id=region.region_id, replicas_wanted=replicas, is_default=True),)
+
+
+def apply_replicas_changed(draft: Draft, event: ReplicasChanged) -> None:
+    """Set the wanted number. Copies and drops follow from it."""
+    region = draft.regions.get(event.region_id)
+    assert region is not None, "only an existing region changes"
+    changed = msgspec.structs.replace(
+        region, replicas_wanted=event.replicas_wanted, has_default_replicas=event.is_default
+    )
+    draft.regions.put(region.region_id, changed)
 
 
 def apply_extent_copy_planned(draft: Draft, event: ExtentCopyPlanned) -> None:

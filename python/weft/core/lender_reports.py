@@ -29,7 +29,8 @@ class LenderReport(msgspec.Struct, frozen=True, kw_only=True):
     `ready` are the extents it has backed and `failed` those it could not, with its reason. `reserved` are copies that
     have memory but no content yet. The node does not hold an extent that none of these names. `torn` has a number for
     each extent whose last flush was interrupted; replicas with the same number have the same content. `provisional`
-    are copies whose content is useless if their writer ends without a flush.
+    are copies whose content is useless if their writer ends without a flush. `unsettled` are first
+    replicas of sealed or mapped arrays from which the others may still differ.
     """
 
     incarnation: Incarnation
@@ -39,6 +40,7 @@ class LenderReport(msgspec.Struct, frozen=True, kw_only=True):
     failed: Mapping[tuple[RegionId, int], str] = {}
     torn: Mapping[tuple[RegionId, int], int] = {}
     provisional: frozenset[tuple[RegionId, int]] = frozenset()
+    unsettled: frozenset[tuple[RegionId, int]] = frozenset()
     holds_arrays: bool = False
 
     def mentions(self, region_id: RegionId) -> bool:
@@ -50,6 +52,23 @@ def is_provisional(reports: Mapping[NodeId, LenderReport], replica: Replica, pla
     """Whether a node reports that its replica is useless if the region's writer ends without another flush."""
     report = reports.get(replica.node_id)
     return report is not None and report.incarnation == replica.incarnation and place in report.provisional
+
+
+def is_torn(region: Region, reports: Mapping[NodeId, LenderReport]) -> bool:
+    """Whether a lender reports that a writer of a usable region has ended in the middle of a flush."""
+    if not region.generation or region.state not in USABLE_STATES:
+        return False
+    for extent in region.layout.extents():
+        for replica in extent.replicas:
+            report, place = reports.get(replica.node_id), (region.region_id, extent.index)
+            if report is not None and report.incarnation == replica.incarnation and place in report.torn:
+                return True
+    return False
+
+
+def is_settled(report: LenderReport, region: Region) -> bool:
+    """Whether the other replicas have all that a node has of an array."""
+    return all(region_id != region.region_id for region_id, _ in report.unsettled)
 
 
 def next_command(

@@ -5,6 +5,7 @@ planned ──a lender cannot, or too late──► failed
 any but deleting ──delete──► deleting ──every live lender has released it──► gone
 """
 
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -15,6 +16,7 @@ from weft.core.cluster import existing_cluster
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import add_holdings, holders, lose, release_holdings, touch_holders
 from weft.core.region_placement import Room, check_room, plan_layout, room_for
+from weft.core.replica_count import count_machines, machine_of
 from weft.core.silent_nodes import is_offline
 from weft.core.state import Draft, View, by_free_memory
 from weft.model.attachment import Attachment, Closing, Mode
@@ -114,17 +116,21 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
         )
     if len(view.regions) >= REGION_NAMES_MAX:
         raise CapacityExceeded(f"the cluster can have at most {REGION_NAMES_MAX} regions; delete some", free_bytes=0)
-    chosen = _choose_lenders(view, command, context.silent | command.cut_off)
-    stripes = check_room(command, chosen)
+    unusable = context.silent | command.cut_off
+    lenders = (node for node in view.nodes.values() if can_lend(node, unusable))
+    replicas = command.replicas or max(1, count_machines(view, lenders))
+    chosen = _choose_lenders(view, command, replicas, unusable)
+    stripes = check_room(command, replicas, chosen)
     return (
         RegionPlanned(
             region_id=context.region_id(view.regions),
             name=command.name,
             size_bytes=command.size_bytes,
             reserved_bytes=stripes * STRIPE_BYTES,
-            layout=plan_layout(chosen, stripes, Generation(1), command.replicas),
+            layout=plan_layout(chosen, stripes, Generation(1), replicas),
             at_ms=context.now_ms,
-            replicas_wanted=command.replicas,
+            replicas_wanted=replicas,
+            has_default_replicas=command.replicas is None,
             temporary=command.temporary,
             array=command.array,
             created_by=context.actor,
@@ -132,12 +138,15 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
     )
 
 
-def _choose_lenders(view: View, command: PlanRegion, unusable: frozenset[NodeId]) -> list[Room]:
+def _choose_lenders(view: View, command: PlanRegion, replicas: int, unusable: frozenset[NodeId]) -> list[Room]:
     """The lenders with the most room.
 
     Avoided lenders only add what the others have no room for, and after them those on the borrower's machine.
     """
     lenders_max = command.lenders_max or REGION_LENDERS_MAX
+    is_default_pair = command.replicas is None and replicas > 1
+    if is_default_pair:
+        lenders_max = max(lenders_max, replicas)
 
     def rank(node: Node) -> int:
         is_beside = command.borrower is not None and is_on(node, command.borrower)
@@ -145,16 +154,16 @@ def _choose_lenders(view: View, command: PlanRegion, unusable: frozenset[NodeId]
 
     def choose(*ranks: int) -> list[Room]:
         able = (node for node in by_free_memory(view) if can_lend(node, unusable) and rank(node) in ranks)
-        return [_room(node) for node in islice(able, lenders_max)]
+        return [_room(node) for node in islice(_one_per_machine(view, able) if is_default_pair else able, lenders_max)]
 
     def missing(rooms: list[Room]) -> int:
-        return stripes_for(command.size_bytes) - room_for(rooms, command.replicas)
+        return stripes_for(command.size_bytes) - room_for(rooms, replicas)
 
     chosen = choose(_PREFERRED)
     if (missing_stripes := missing(chosen)) <= 0:
         return chosen
     # Replicas need partners of their own size, so a lender that adds a little would add nothing.
-    if command.replicas == 1:
+    if replicas == 1:
         for room in (*choose(_AVOIDED), *choose(_BESIDE)):
             share = min(room.stripes, missing_stripes)
             missing_stripes -= share
@@ -164,6 +173,14 @@ def _choose_lenders(view: View, command: PlanRegion, unusable: frozenset[NodeId]
             return chosen
     chosen = choose(_PREFERRED, _AVOIDED)
     return chosen if missing(chosen) <= 0 else choose(_PREFERRED, _AVOIDED, _BESIDE)
+
+
+def _one_per_machine(view: View, nodes: Iterable[Node]) -> Iterator[Node]:
+    seen = set()
+    for node in nodes:
+        if (machine := machine_of(view, node)) not in seen:
+            seen.add(machine)
+            yield node
 
 
 def decide_confirm_region(view: View, command: ConfirmRegion, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
@@ -288,6 +305,7 @@ def apply_region_planned(draft: Draft, event: RegionPlanned) -> None:
         created_at_ms=event.at_ms,
         created_by=event.created_by,
         replicas_wanted=event.replicas_wanted,
+        has_default_replicas=event.has_default_replicas,
         temporary=event.temporary,
         array=event.array,
     )

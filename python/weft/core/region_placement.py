@@ -17,6 +17,7 @@ from weft.model.sizes import format_sizes
 from weft.model.stripes import STRIPE_BYTES, stripes_for
 
 _NAMED_MAX = 3
+_ONE_COPY = "keep one copy, which does not survive a machine's failure, with replicas=1 or WEFT_REPLICAS=1"
 
 
 class Room(NamedTuple):
@@ -103,25 +104,26 @@ def _share(stripes: int, lane: int, lanes: int) -> int:
     return -(-(stripes - lane) // lanes)
 
 
-def check_room(command: PlanRegion, chosen: Sequence[Room]) -> int:
+def check_room(command: PlanRegion, replicas: int, chosen: Sequence[Room]) -> int:
     """How many stripes a region takes. Raises `CapacityExceeded` if these lenders have too little room for it."""
     stripes = stripes_for(command.size_bytes)
-    free_bytes = room_for(chosen, command.replicas) * STRIPE_BYTES
-    if 1 < command.replicas > len(chosen):
+    free_bytes = room_for(chosen, replicas) * STRIPE_BYTES
+    if 1 < replicas > len(chosen):
         raise CapacityExceeded(
-            f"region {command.name!r} needs {command.replicas} replicas on separate lenders, but the number of "
-            f"lenders with free capacity is {len(chosen)}; lend memory on more machines, or use fewer "
-            f"replicas{_left_out(command)}",
+            f"region {command.name!r} needs {replicas} replicas on separate lenders, but the number of "
+            f"lenders with free capacity is {len(chosen)}; lend memory on more machines, or "
+            f"{'use fewer replicas' if command.replicas else _ONE_COPY}{_left_out(command)}",
             wanted_bytes=command.size_bytes,
             free_bytes=free_bytes,
         )
     if stripes * STRIPE_BYTES > free_bytes:
-        times = f" with {command.replicas} replicas" if command.replicas > 1 else ""
+        times = f" with {replicas} replicas" if replicas > 1 else ""
         lenders = "1 lender" if len(chosen) == 1 else f"{len(chosen)} lenders"
         wanted, free = format_sizes(command.size_bytes, free_bytes)
+        otherwise = f", or {_ONE_COPY}" if replicas > 1 and command.replicas is None else ""
         raise CapacityExceeded(
             f"region {command.name!r} needs {wanted}{times}, but only {free} are free on {lenders}; lend more with "
-            f"`weft node --lend SIZE` on any machine{_left_out(command)}",
+            f"`weft node --lend SIZE` on any machine{otherwise}{_left_out(command)}",
             wanted_bytes=command.size_bytes,
             free_bytes=free_bytes,
         )

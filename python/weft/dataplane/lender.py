@@ -15,6 +15,8 @@ from weft import _native
 from weft._native import Server
 from weft.dataplane.endpoint import Endpoint
 from weft.dataplane.extent_copies import ExtentCopies
+from weft.dataplane.follower_links import OwnNode
+from weft.dataplane.forwarding import Forwarder
 from weft.dataplane.object_store_client import Holder
 from weft.dataplane.peer_transports import PeerDistance, PeerTransports, TransportReport
 from weft.dataplane.rdma import RdmaRecord
@@ -64,6 +66,10 @@ class Lender(Closeable):
         own = RegisteredEndpoint(name=endpoint.name, host=self.host, port=self.port)
         self._transports = PeerTransports(endpoint, own, log=say)
         self.copies = ExtentCopies(server, endpoint, self._transports, secret)
+        reached_at = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self.host, self.host)  # noqa: S104 - it binds nothing.
+        self.forwarder = Forwarder(
+            server, OwnNode(endpoint.name, endpoint.incarnation, reached_at, self.port, endpoint.cluster_id, secret)
+        )
 
     @classmethod
     def listen(
@@ -273,6 +279,7 @@ class Lender(Closeable):
 
     def close(self) -> None:
         """Stop listening, close the connections and free all memory. Closing twice is harmless."""
+        self.forwarder.close()
         self._server.close()
 
     # Programs written for commit 6c64263 may use the earlier names.

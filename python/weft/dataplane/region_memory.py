@@ -314,6 +314,10 @@ class RegionMemory(Closeable):
         """
         return self._open_window().is_torn()
 
+    def commit_everywhere(self) -> None:
+        """Have the next flush reach every extent, which ends `interrupted_flush`."""
+        self._open_window().commit_everywhere()
+
     def dirty_bytes(self) -> int:
         """The number of bytes that were written and not yet sent to the lenders.
 

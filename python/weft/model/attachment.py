@@ -27,10 +27,11 @@ class Mode(StrEnum):
 
 
 class Right(IntFlag):
-    """What a grant allows at a lender."""
+    """What a grant allows at a lender. With `FORWARD`, the lender passes what is written on to the other replicas."""
 
     READ = 1
     WRITE = 2
+    FORWARD = 4
 
 
 class Closing(StrEnum):

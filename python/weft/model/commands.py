@@ -130,18 +130,31 @@ class PlanRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     `lenders_max` None means the default limit. `borrower` is the host name of the machine that the region is to
     relieve: its own lenders take only what does not fit elsewhere. Before them come the `avoided` nodes, which may
-    soon need their memory back.
+    soon need their memory back. `replicas` None means the default.
     """
 
     name: RegionName
     size_bytes: int
     lenders_max: int | None = None
-    replicas: int = 1
+    replicas: int | None = 1
     temporary: bool = False
     cut_off: frozenset[NodeId] = frozenset()
     borrower: str | None = None
     avoided: frozenset[NodeId] = frozenset()
     array: ArrayDescription | None = None
+
+
+class AddReplicas(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Have a region keep at least this number of replicas."""
+
+    name: RegionName
+    replicas: int
+
+
+class AdjustReplicas(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Have a region with the default number of replicas follow the number of machines."""
+
+    region_id: RegionId
 
 
 class ConfirmRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -438,6 +451,8 @@ Command = (
     | DropReplica
     | SealRegion
     | UnsealRegion
+    | AddReplicas
+    | AdjustReplicas
     | PublishRegion
     | DeleteRegion
     | FinishRegion

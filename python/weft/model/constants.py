@@ -36,6 +36,10 @@ REQUEST_MS_MAX: Final = 5_000
 """For a request and its answer: longer than any pause of a machine that is still running."""
 WAIT_MS_MAX: Final = 30_000
 """How long a request may wait for news. Shorter than the minute after which proxies close a silent connection."""
+MIGRATION_S_MAX: Final = 3_600
+"""How long a stopping node migrates its memory while that makes progress: 400 GiB at 1 Gbit/s."""
+DATA_LOST_STATUS: Final = 3
+"""The exit status of a node that has stopped with the only copy of some data."""
 DRAIN_MS_MAX: Final = 10_000
 """How long a stopping process may take to finish running requests."""
 TRANSFER_MS_BASE: Final = 30_000

@@ -154,6 +154,15 @@ class RegionPlanned(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=Fals
     temporary: bool = False
     array: ArrayDescription | None = None
     created_by: str | None = None
+    has_default_replicas: bool = False
+
+
+class ReplicasChanged(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
+    """The region is to have this number of replicas. With `is_default`, it continues to follow the pool."""
+
+    region_id: RegionId
+    replicas_wanted: int
+    is_default: bool
 
 
 class RegionReady(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
@@ -409,6 +418,7 @@ Event = (
     | ExtentReplicaDropped
     | RegionSealed
     | RegionUnsealed
+    | ReplicasChanged
     | RegionPublished
     | RegionDeletionBegun
     | RegionRemoved

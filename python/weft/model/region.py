@@ -13,7 +13,7 @@ so on, so that all lent memory can be used.
 
 from bisect import bisect_right
 from enum import StrEnum
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -23,8 +23,12 @@ from weft.model.stripes import STRIPE_BYTES
 
 REGION_REPLICAS_MAX: Final = 8
 """Replicas of a region. Every write goes to each of them, so more would cost more than they protect."""
+Replicas = int | Literal["default"]
+"""The replicas of a new region. The default is two, on different machines, or one while the pool has one machine."""
 GUEST_PREFIX: Final = "guest/"
 """Regions whose names begin so have the memory of virtual machines."""
+SALVAGE_TORN: Final = "Delete it, or attach it with salvage=True: flush() then declares its content to be right"
+"""The remedy for an interrupted flush."""
 RESERVE_MS_BASE: Final = 60_000
 """The time for lenders to receive a plan and begin."""
 RESERVE_BYTES_PER_S_MIN: Final = 500_000_000
@@ -123,7 +127,8 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
     `generation` is that of the newest attachment ever opened, 0 before the first. `floor` is the lowest generation that
     lenders accept: that of the oldest open attachment, or `generation` + 1 if none is open. A `temporary` region is
     deleted when its last attachment ends. An `array` has other rules for its floor: see `core.array_generations`.
-    `alias` is the name under which a shared value is published.
+    `alias` is the name under which a shared value is published. With `has_default_replicas`, `replicas_wanted` follows
+    the number of machines: see `core.replica_count`.
     """
 
     region_id: RegionId
@@ -146,6 +151,7 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
     array: ArrayDescription | None = None
     alias: RegionName | None = None
     created_by: str | None = None
+    has_default_replicas: bool = False
 
     def holders(self) -> list[Replica]:
         """Every (node, incarnation) that holds a part or is making a copy of one, once."""

@@ -15,6 +15,7 @@ from weft.agent.objects.service import Stock
 from weft.dataplane import PeerDistance, RdmaRecord, RegisteredEndpoint, TransportReport
 from weft.model.cache import CacheCounts
 from weft.model.errors import Busy, Closed, ExtentLost, NoMemory, StaleGeneration, Unreachable
+from weft.model.followers import ExtentKey, Followers
 from weft.model.grant import Grant, grant_key, verify
 from weft.testing.clock import ProcessClock
 from weft.testing.extent import PAGES, ExtentDouble, FlushStep
@@ -128,6 +129,13 @@ class LenderDouble:
     def torn_extents(self) -> Mapping[tuple[str, int], int]:
         """The extents whose last flush was interrupted."""
         return {key: extent.torn for key, extent in self.contents.items() if extent.torn and not extent.is_spoiled}
+
+    def follow(self, followers: Mapping[ExtentKey, Followers], on_settled: Callable[[], None]) -> None:
+        """No simulated program indexes an array, so there is nothing to forward."""
+
+    def unsettled_extents(self) -> set[ExtentKey]:
+        """None, for the same reason."""
+        return set()
 
     def provisional_extents(self) -> list[tuple[str, int]]:
         """Copies whose content is of no use if their writer ends without a flush."""

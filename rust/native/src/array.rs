@@ -23,15 +23,16 @@ type PySelection<'py> = (u64, Vec<Bound<'py, PyAny>>, u64);
 /// A grant for an array, with its layout.
 #[pyclass(frozen, module = "weft._native")]
 pub struct ArrayAccess {
-    access: Arc<transport::ArrayAccess>,
+    pub access: Arc<transport::ArrayAccess>,
     process: Process,
 }
 
 #[pymethods]
 impl ArrayAccess {
-    /// If `near`, lenders on this host are read through shared memory.
+    /// If `near`, lenders on this host are read through shared memory. Reads prefer replicas on other than the `avoided`
+    /// lenders. With `extent`, the layout describes only the extent of that index, for its first replica.
     #[new]
-    #[pyo3(signature = (*, bands, replicas, copies, peers, near, grant, is_sealed, cluster_id, secret, name, incarnation))]
+    #[pyo3(signature = (*, bands, replicas, copies, peers, near, grant, is_sealed, cluster_id, secret, name, incarnation, avoided=Vec::new(), extent=None))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn new(
         py: Python<'_>,
@@ -46,6 +47,8 @@ impl ArrayAccess {
         secret: &[u8],
         name: String,
         incarnation: u64,
+        avoided: Vec<String>,
+        extent: Option<u32>,
     ) -> PyResult<Self> {
         let identity = Arc::new(identity(cluster_id, secret, name, incarnation)?);
         let (layout, extents) =
@@ -54,7 +57,11 @@ impl ArrayAccess {
         // Connecting has several round trips, which are long on a link that other hosts keep busy.
         let options = connect_options(None, SPIN_US, GREET_DEADLINE);
         let near = near.then(|| IpcUpgrade::new(Arc::clone(&identity), now_ms, None).ok()).flatten();
-        let access = transport::ArrayAccess::new(spec, is_sealed, &identity, &options);
+        let access = match extent {
+            Some(index) => transport::ArrayAccess::of_extent(index, spec, &identity, &options),
+            None => transport::ArrayAccess::new(spec, is_sealed, &identity, &options),
+        };
+        access.avoid(&avoided);
         for (node, _, _, record) in peers {
             access.set_upgrade(&node, upgrade(near.as_ref(), record.map(rdma::record).transpose()?, options.spin));
         }
@@ -155,7 +162,7 @@ impl ArrayChannel {
         self.run(py, |channel| operation(channel, Selection { base, axes: &axes, run_bytes }))
     }
 
-    fn run<T: Send>(
+    pub fn run<T: Send>(
         &self,
         py: Python<'_>,
         operation: impl FnOnce(&mut transport::ArrayChannel) -> Result<T, ArrayError> + Send,

@@ -11,8 +11,9 @@ use pyo3::types::PyBytes;
 use weft_engine::Endpoint as Engine;
 use weft_sys::parcel::Unpacking;
 use weft_transport::{Extent, Store, Ticket};
-use weft_wire::Refusal;
+use weft_wire::{Forwarding, Refusal, STRIPE_BYTES};
 
+use crate::array::{ArrayAccess, ArrayChannel};
 use crate::buffer::Held;
 use crate::endpoint::Endpoint;
 use crate::errors;
@@ -198,6 +199,58 @@ impl Server {
     /// without a flush.
     fn spoiled_extents(&self) -> Vec<(String, u32)> {
         self.store().spoiled()
+    }
+
+    /// The next extent with writes to forward. It is not returned again before `forward` has succeeded.
+    fn next_backlog(&self, py: Python<'_>, timeout_ms: u64) -> Option<(String, u32)> {
+        let extent = py.detach(|| self.engine.server().next_backlog(Duration::from_millis(timeout_ms)))?;
+        Some((extent.region_id.to_string(), extent.index))
+    }
+
+    /// The extents with writes that their other replicas do not have yet.
+    fn extents_with_backlog(&self) -> Vec<(String, u32)> {
+        self.store().with_backlog()
+    }
+
+    /// Sends an extent's backlog to its followers in the layout of `generation`. False if a writer had a newer layout.
+    fn forward(
+        &self,
+        py: Python<'_>,
+        region_id: &str,
+        index: u32,
+        generation: u64,
+        channel: &ArrayChannel,
+        access: Option<&ArrayAccess>,
+    ) -> PyResult<bool> {
+        let Some(extent) = self.store().find(region_id, index) else { return Ok(true) };
+        let access = access.map(|access| &*access.access);
+        channel.run(py, |channel| self.engine.server().forward(&extent, generation, access.map(|it| (channel, it))))
+    }
+
+    /// Adds stripes to an extent's backlog.
+    fn forward_again(&self, region_id: &str, index: u32, stripes: Vec<u64>) -> PyResult<()> {
+        let extent = self.extent(region_id, index)?;
+        if stripes.iter().any(|stripe| *stripe >= extent.size_bytes() / STRIPE_BYTES) {
+            return Err(errors::argument("a stripe is outside the extent"));
+        }
+        stripes.into_iter().for_each(|stripe| self.engine.server().forward_again(&extent, stripe));
+        Ok(())
+    }
+
+    /// Tells the writers that wait for an extent's backlog which node has not taken it.
+    fn fail_writers(&self, region_id: &str, index: u32, node: String, is_timeout: bool, detail: String) {
+        if let Some(extent) = self.store().find(region_id, index) {
+            self.engine.server().answer_writers(&extent, &Ok(Forwarding::Failed { node, is_timeout, detail }));
+        }
+    }
+
+    /// Refuses the writers that wait for an extent's backlog.
+    fn refuse_writers(&self, region_id: &str, index: u32, code: &str, detail: String) -> PyResult<()> {
+        let refusal = Refusal::new(errors::refusal_code(code)?, detail);
+        if let Some(extent) = self.store().find(region_id, index) {
+            self.engine.server().answer_writers(&extent, &Err(refusal));
+        }
+        Ok(())
     }
 
     fn raise_generation(&self, py: Python<'_>, region_id: &str, generation: u64, timeout_ms: u64) -> PyResult<()> {

@@ -437,6 +437,13 @@ impl Window {
         py.detach(|| source.is_torn(clock::now() + GREET_DEADLINE)).map_err(errors::home)
     }
 
+    /// Has the next flush reach every extent, so that none of them counts as torn afterwards.
+    fn commit_everywhere(&self) {
+        if let Some(source) = self.source() {
+            source.commit_everywhere();
+        }
+    }
+
     fn flush(&self, py: Python<'_>, timeout_ms: Option<Timeout>) -> PyResult<u64> {
         let (pager, deadline) = (self.pager()?, deadline(timeout_ms, self.len));
         py.detach(|| match timeout_ms {

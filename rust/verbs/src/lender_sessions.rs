@@ -342,7 +342,8 @@ fn key_name(granted: &Granted, part: Option<u64>) -> Result<KeyName, Refusal> {
         region_id: Arc::clone(&granted.extent.region_id),
         index: granted.extent.index,
         generation: granted.generation,
-        writable: granted.rights.can_write() && part.is_none(),
+        // The lender must see the bytes that it is to forward.
+        writable: granted.rights.can_write() && !granted.rights.is_forwarded() && part.is_none(),
     })
 }
 

@@ -46,11 +46,13 @@ pub enum Code {
     TlsMismatch = 19,
     /// The certificate does not hold the name that its holder uses.
     CertificateRefused = 20,
+    /// A writer ended in the middle of a flush, so the extent holds parts of two states.
+    FlushInterrupted = 21,
 }
 
 impl Code {
     /// Every code, in the order of the numbers.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::BadFrame,
         Self::UnsupportedVersion,
         Self::WrongCluster,
@@ -71,6 +73,7 @@ impl Code {
         Self::Internal,
         Self::TlsMismatch,
         Self::CertificateRefused,
+        Self::FlushInterrupted,
     ];
 
     /// The code with this number. An unknown number, from a later version, counts as `Internal`.
@@ -106,6 +109,7 @@ impl Code {
             Self::Internal => "internal",
             Self::TlsMismatch => "tls_mismatch",
             Self::CertificateRefused => "certificate_refused",
+            Self::FlushInterrupted => "flush_interrupted",
         }
     }
 

@@ -58,6 +58,13 @@ impl Rights {
     pub const READ: Self = Self(1);
     /// Reading and writing.
     pub const READ_WRITE: Self = Self(3);
+    /// Reading, and writing to the first replica of an extent, which forwards the bytes to the others.
+    pub const FORWARDED: Self = Self(7);
+
+    /// Whether the lender forwards what is written.
+    pub const fn is_forwarded(self) -> bool {
+        self.0 & 4 != 0
+    }
 
     /// Whether bytes may be written.
     pub const fn can_write(self) -> bool {
@@ -120,6 +127,7 @@ impl Grant {
         match bytes.get(..6)? {
             [magic @ .., _, 1] if *magic == MAGIC => Some(Rights::READ),
             [magic @ .., _, 3] if *magic == MAGIC => Some(Rights::READ_WRITE),
+            [magic @ .., _, 7] if *magic == MAGIC => Some(Rights::FORWARDED),
             _ => None,
         }
     }
@@ -160,6 +168,7 @@ impl Grant {
         let rights = match body[5] {
             1 => Rights::READ,
             3 => Rights::READ_WRITE,
+            7 => Rights::FORWARDED,
             _ => return Err(GrantError::Malformed("there are no such rights")),
         };
         Ok(Self {

@@ -12,6 +12,7 @@ mod checksummed_record;
 mod code;
 mod compressed_record;
 mod control_message;
+mod forwarding;
 mod grant;
 mod handshake;
 mod header;
@@ -34,6 +35,7 @@ pub use checksummed_record::ChecksummedHead;
 pub use code::{Code, Refusal};
 pub use compressed_record::{Codec, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 pub use control_message::{ControlMessage, ENVELOPE_BYTES, Greeting};
+pub use forwarding::{FORWARDING_TOPIC, Forwarding};
 pub use grant::{Grant, GrantError, Mode, Rights, grant_key, http_token};
 pub use handshake::{
     ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX,

@@ -201,21 +201,6 @@ def test_errors_name_the_limits(pool: Pool) -> None:
         pool.cluster.array("x", 1, [(f"field{number}", "u1") for number in range(400)])
 
 
-def test_seal_makes_replicas_equal(pool: Pool) -> None:
-    x = filled(pool, 2)
-    # As if a writer had died after it reached only the first replicas.
-    granted = x._link.refresh()
-    for band in granted.region.layout.bands:
-        for extent in band.extents:
-            del extent.replicas[1:]
-    x._link._access = x._link._native(granted)
-    x[::100_000] = -1
-    assert not np.array_equal(read_avoiding(x, "a"), read_avoiding(x, "b"))
-    x.seal()
-    assert np.array_equal(read_avoiding(x, "a"), read_avoiding(x, "b"))
-    assert ((x[:] == CONTENT) | (x[:] == -1)).all()
-
-
 def test_seal_fences_writers_on_a_lender_that_lost_the_coordinator(pool: Pool) -> None:
     with closing(RecordingProxy(int(pool.url.rpartition(":")[2]))) as proxy:
         pool.nodes["c"] = start_node(pool.crew, "c", f"http://127.0.0.1:{proxy.port}", 64 * MIB)

@@ -72,7 +72,7 @@ def test_bad_input_raises_what_numpy_users_expect_and_changes_nothing(pool: Pool
         (ValueError, "could not convert string", lambda: x.__setitem__(0, np.array(["1", "2", "3", "x"]))),
         (ValueError, r"exists with shape \(600000, 4\) and dtype float32, not shape \(5,\)", lambda: array("x", 5)),
         (ValueError, "not shape .* and dtype int8", lambda: array("x", dtype="i1")),
-        (ValueError, "has 1 replicas, not 2", lambda: array("x", ROWS.shape, replicas=2)),
+        (errors.CapacityExceeded, "cannot get 3 replicas", lambda: array("x", ROWS.shape, replicas=3)),
         (ValueError, "a region without a dtype", lambda: array("plain")),
         (ValueError, "negative dimensions", lambda: array("y", (-1, 2))),
         (ValueError, "too big", lambda: array("y", (2**40, 2**40))),

@@ -103,7 +103,7 @@ def test_sigterm_names_regions_that_lose_extents(pool: Pool) -> None:
 
     node.process.terminate()
 
-    assert node.wait(DEADLINE_S) == 0
+    assert node.wait(DEADLINE_S) == 3
     assert any("regions that lose extents: sealed (1)" in line for line in node.lines)
     assert [member.node_id for member in pool.cluster.describe().members] == ["a"]
     assert region.refresh().state == "damaged"

@@ -62,6 +62,7 @@ OWN_SETTINGS = frozenset(
         "WEFT_PEERS",
         "WEFT_QUORUM_TOKEN",
         "WEFT_RECEIPT_THRESHOLD",
+        "WEFT_REPLICAS",
         "WEFT_SECRET",
         "WEFT_SECRET_FILE",
         "WEFT_TLS_CA",

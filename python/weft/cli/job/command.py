@@ -83,7 +83,12 @@ def _private_environment(env: Mapping[str, str]) -> dict[str, str]:
     """The job's environment with a new secret, and without the settings of any other cluster."""
     own = {name: value for name, value in env.items() if name not in OWN_SETTINGS and name != "WEFT_LOOPBACK_EXEMPT"}
     is_on = config.given_encryption(env) is not False
-    return own | {"WEFT_SECRET": secrets.token_hex(32), "WEFT_ENCRYPTION": "on" if is_on else "off"}
+    # A job ends with any of its machines, so a second replica would save nothing.
+    return (
+        {"WEFT_REPLICAS": "1"}
+        | own
+        | {"WEFT_SECRET": secrets.token_hex(32), "WEFT_ENCRYPTION": "on" if is_on else "off"}
+    )
 
 
 def _own_hosts(interface: str | None) -> list[str]:

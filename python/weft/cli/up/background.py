@@ -12,7 +12,7 @@ from weft.cli.failure import CommandFailed
 from weft.cli.up.lock import lock_pid, running_pid
 
 DOWN_S: Final = 90.0
-"""Longer than both processes may take to end."""
+"""Longer than both processes may take to end without a line in the log. A node reports while it migrates."""
 LOG_FILE: Final = "up.log"
 _LOG_BYTES_MAX: Final = 4 << 20
 """A log of this size is renamed, and the one before it removed."""
@@ -40,7 +40,8 @@ def stop_running(directory: Path, on_line: Callable[[str], None]) -> bool:
         if time.monotonic() > ends_at:
             raise CommandFailed(f"process {pid} did not exit within {DOWN_S:.0f} s; see {log} for the reason")
         time.sleep(_LOOK_S)
-        read_to = _pass_on(log, read_to, on_line)
+        if (passed_to := _pass_on(log, read_to, on_line)) != read_to:
+            read_to, ends_at = passed_to, time.monotonic() + DOWN_S
     _pass_on(log, read_to, on_line)
     return True
 

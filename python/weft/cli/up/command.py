@@ -9,7 +9,6 @@ import contextlib
 import json
 import os
 import select
-import signal
 import socket
 import subprocess
 import sys
@@ -50,13 +49,14 @@ from weft.cli.up.start_turn import await_turn
 from weft.cli.up.supervisor import Part, Supervisor
 from weft.config.chain import is_member
 from weft.config.used_journals import last_used_shared_journal
-from weft.model.constants import COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_PORT, DATA_LOST_STATUS
 from weft.model.errors import WeftError
 from weft.model.keyring import serial_of
 from weft.runtime.command_line import mask_argument
 from weft.runtime.oom_score import HELPER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.restarting import start_background
+from weft.runtime.stop_signals import handle_stop_signals
 
 _NOTICE_S = 15.0
 """A start that takes longer is reported, as when a long log is replayed or restored."""
@@ -332,18 +332,18 @@ def _stay(directory: Path, settings: config.MachineSettings, starter: _Starter) 
     ignore_output_errors()
     offer_to_be_killed(HELPER_SCORE)
     try:
-        asyncio.run(_run(directory, settings, starter))
+        if asyncio.run(_run(directory, settings, starter)):
+            sys.exit(DATA_LOST_STATUS)
     except (CommandFailed, WeftError) as error:
         if not starter.is_waiting:
             raise
         starter.tell(error.message)
 
 
-async def _run(directory: Path, settings: config.MachineSettings, starter: _Starter) -> None:
-    """Run the processes until a signal ends them. In the background, write to the log. Raises CommandFailed."""
+async def _run(directory: Path, settings: config.MachineSettings, starter: _Starter) -> bool:
+    """Run the processes until a signal ends them, and return whether data was lost. Raises CommandFailed."""
     stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    handle_stop_signals(stop.set, lambda: supervisor.force())
     # It keeps this name when it is started again, even if the machine has another hostname by then.
     node = config.node_name(os.environ, settings.name)
     lock = RunningLock(directory, node)
@@ -377,6 +377,7 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: _Star
     try:
         supervisor = Supervisor(parts_for(settings.lend), write)
         await supervisor.run(stop, on_ready)
+        return supervisor.has_lost_data
     finally:
         for task in background:
             task.cancel()

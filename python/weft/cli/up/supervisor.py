@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from weft.cli.failure import CommandFailed
+from weft.model.constants import DATA_LOST_STATUS, MIGRATION_S_MAX
 from weft.runtime.child_process import end_with_parent
 from weft.runtime.restarting import start_background
 
@@ -27,7 +28,7 @@ READY_S: Final = 20.0
 _TAKE_OVER_S: Final = 120.0
 """The same for one that takes over. It has shorter deadlines of its own."""
 _STOP_S: Final = 40.0
-"""How long a process may take to end: a node first moves its memory and finishes its engines' work, 10 s each."""
+"""How long a process that is to end may print nothing. A node reports while it migrates its memory."""
 _PAUSE_FIRST_S: Final = 1.0
 _PAUSE_LONGEST_S: Final = 30.0
 _STEADY_S: Final = 60.0
@@ -62,6 +63,7 @@ class _Child:
         self.ready = asyncio.Event()
         self._write = write
         self._tail = b""
+        self._printed_bytes = 0
         self._reader = asyncio.create_task(self._read(), name=f"output of {part.name}")
 
     @property
@@ -78,17 +80,24 @@ class _Child:
         self._reader.cancel()
         return status
 
-    async def end(self) -> None:
-        """Ask it to end, and kill it if it does not."""
+    def terminate(self) -> None:
+        """Send it SIGTERM."""
         with contextlib.suppress(ProcessLookupError):
             self.process.terminate()
-        try:
-            await asyncio.wait_for(self.ended(), _STOP_S)
-        except TimeoutError:
-            self._write(f"weft up: {self.part.name} did not exit within {_STOP_S:.0f} s and was killed\n".encode())
-            with contextlib.suppress(ProcessLookupError):
-                self.process.kill()
-            await self.ended()
+
+    async def end(self) -> int:
+        """Ask it to end, and kill it if it does not. Returns its exit status."""
+        self.terminate()
+        for _ in range(1 + int(MIGRATION_S_MAX / _STOP_S)):
+            printed = self._printed_bytes
+            with contextlib.suppress(TimeoutError):
+                return await asyncio.wait_for(self.ended(), _STOP_S)
+            if self._printed_bytes == printed or self.part.replacing is None:
+                break
+        self._write(f"weft up: {self.part.name} did not exit within {_STOP_S:.0f} s and was killed\n".encode())
+        with contextlib.suppress(ProcessLookupError):
+            self.process.kill()
+        return await self.ended()
 
     async def _read(self) -> None:
         assert self.process.stdout is not None
@@ -97,6 +106,7 @@ class _Child:
             # If nothing reads the pipe any more, the process blocks at its next line of output.
             with contextlib.suppress(OSError):
                 self._write(chunk)
+            self._printed_bytes += len(chunk)
             self._tail = (self._tail + chunk)[-_TAIL_BYTES:]
             if any(marker in self._tail for marker in markers):
                 self.ready.set()
@@ -111,6 +121,8 @@ class Supervisor:
         self._children: list[_Child] = []
         self._keepers: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
+        self.has_lost_data = False
+        """Whether the node has stopped with the only copy of some data."""
 
     async def run(self, stop: asyncio.Event, on_ready: Callable[[], None]) -> None:
         """Start every part after the one before it is ready, and call `on_ready`. Raises CommandFailed if one fails."""
@@ -134,7 +146,13 @@ class Supervisor:
             await asyncio.gather(*keepers, return_exceptions=True)
             async with self._changing:
                 while children:
-                    await children.pop().end()
+                    self.has_lost_data |= await children[-1].end() == DATA_LOST_STATUS
+                    children.pop()
+
+    def force(self) -> None:
+        """Pass a second signal on to the part that is being ended."""
+        if self._children:
+            self._children[-1].terminate()
 
     async def restart(self, part: Part, stopped: "asyncio.Task[bool]") -> None:
         """Replace the part of the same name by this one, or add it as the first. Raises CommandFailed or OSError."""

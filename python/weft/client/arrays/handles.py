@@ -18,6 +18,7 @@ from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.client.session import Session
 from weft.model.errors import AttachmentConflict, BadArgument, RegionSealed
+from weft.model.region import Replicas
 
 
 def open_array(
@@ -26,7 +27,7 @@ def open_array(
     name: str,
     shape: ShapeLike | None,
     dtype: DTypeLike | None,
-    replicas: int,
+    replicas: Replicas,
     *,
     temporary: bool,
 ) -> Array:
@@ -36,6 +37,8 @@ def open_array(
         info = find_array(session, name, dtype)
     else:
         info = find_or_create_array(session, name, shape, dtype, replicas, temporary=temporary)
+    if temporary and not info.temporary:
+        raise BadArgument(f"{name!r} exists and is not temporary; omit `temporary`, or choose another name")
     keep_alive = KeepAlive(session, info.name) if info.temporary else None
     description, link = info.array, link_of(RegionKey.of(info))
     assert description is not None, "it was checked"
@@ -62,7 +65,7 @@ def create_from_data(
     shape: ShapeLike | None,
     dtype: DTypeLike | None,
     data: Any,
-    replicas: int,
+    replicas: Replicas,
     replaces: Replaces,
     *,
     temporary: bool,

@@ -18,6 +18,7 @@ from weft.client.regions.temporary_regions import with_room
 from weft.client.session import Session
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import ArrayTooLarge, BadArgument, CapacityExceeded, RegionExists, RegionNotFound, RegionNotReady
+from weft.model.region import Replicas
 from weft.model.sizes import format_size
 from weft.model.stripes import STRIPE_BYTES
 
@@ -48,7 +49,7 @@ def find_array(session: Session, name: str, dtype: DTypeLike | None) -> RegionIn
 
 
 def find_or_create_array(
-    session: Session, name: str, shape: ShapeLike, dtype: DTypeLike | None, replicas: int, *, temporary: bool
+    session: Session, name: str, shape: ShapeLike, dtype: DTypeLike | None, replicas: Replicas, *, temporary: bool
 ) -> RegionInfo:
     """The region of an array, which is created unless it exists. A new one is of float64 unless told otherwise."""
     element, lengths = _normalized(shape, dtype)
@@ -70,14 +71,11 @@ def find_or_create_array(
             if not attempts_left:
                 raise
             time.sleep(_PAUSE_S)
-    _checked(info, name, lengths, None if dtype is None else element)
-    if replicas not in (1, info.replicas):
-        raise BadArgument(f"array {name!r} has {info.replicas} replicas, not {replicas}; delete it to change that")
-    return info
+    return _checked(info, name, lengths, None if dtype is None else element)
 
 
 def create_region(
-    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: int, *, temporary: bool
+    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: Replicas, *, temporary: bool
 ) -> RegionInfo:
     """Create the region of an array or a shared value, and wait for its memory. Raises ArrayTooLarge."""
     if size_bytes >= 2**63:
@@ -98,7 +96,7 @@ def create_region(
 
 
 def _plan(
-    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: int, *, temporary: bool
+    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: Replicas, *, temporary: bool
 ) -> RegionInfo:
     plan = partial(session.coordinator.plan_array, name, size_bytes, description, replicas, temporary=temporary)
     try:

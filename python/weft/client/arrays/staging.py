@@ -16,12 +16,14 @@ from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.opening import create_region, describe_array
 from weft.client.formats.blocks import BlockSource, prefetched
 from weft.client.regions.array_link import ArrayLink, RegionKey
+from weft.client.regions.deletion import fence_deleted
 from weft.client.regions.holder_lock import HolderLock, region_key
 from weft.client.regions.region import Region
 from weft.client.session import Session
 from weft.model.array import ArrayDescription
 from weft.model.errors import RegionExists, RegionNotFound
 from weft.model.ids import parse_region_name
+from weft.model.region import Replicas
 
 Replaces = Literal["nothing", "value", "array or value"]
 
@@ -55,7 +57,7 @@ def check_name(session: Session, name: str, replaces: Replaces) -> RegionInfo | 
 
 @contextmanager
 def staged(
-    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: int, replaces: Replaces
+    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: Replicas, replaces: Replaces
 ) -> Iterator[ArrayLink]:
     """A region that is sealed and published as `name` if the block succeeds.
 
@@ -72,16 +74,26 @@ def staged(
     lock.release()
     with closing(keep_alive):
         yield ArrayLink(session, RegionKey.of(info))
-        # One writer has had every byte acknowledged by every replica, so they are equal.
         session.ask(session.coordinator.seal(unique))
         # Only an alias can be moved atomically.
-        if replaces == "array or value" and (old := check_name(session, name, replaces)) and old.alias is None:
+        old = check_name(session, name, replaces) if replaces == "array or value" else None
+        if old is not None and old.alias is None:
             Region(session, old).delete()
         session.ask(session.coordinator.publish(unique, name, keeps_existing=replaces == "nothing"))
+        if old is not None and old.alias is not None and _is_deleted(session, old):
+            fence_deleted(session, old)
+
+
+def _is_deleted(session: Session, replaced: RegionInfo) -> bool:
+    """One that programs have mapped stays until they detach it."""
+    try:
+        return session.ask(session.coordinator.region(replaced.name)).state == "deleting"
+    except RegionNotFound:
+        return True
 
 
 def store_array(
-    session: Session, name: str, source: BlockSource, dtype: np.dtype[Any], replicas: int, replaces: Replaces
+    session: Session, name: str, source: BlockSource, dtype: np.dtype[Any], replicas: Replicas, replaces: Replaces
 ) -> None:
     """Create a writable array with the elements of `source`, cast to `dtype`."""
     description, size_bytes = describe_array(dtype, source.shape)

@@ -231,7 +231,7 @@ class RegionsFolder:
         """Delete the region that a file replaces, if the new one will have room."""
         with suppress(RegionNotFound):
             before = self._cluster.region(name)
-            free_bytes = self._cluster.capacity().free_bytes + before.size_bytes
+            free_bytes = self._cluster.capacity().free_bytes // before.info.replicas + before.size_bytes
             if size_bytes > free_bytes:
                 raise CapacityExceeded(
                     f"region {name!r} stays as it is: {free_bytes} bytes would be free for the {size_bytes} of its new "

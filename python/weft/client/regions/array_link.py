@@ -30,6 +30,7 @@ from weft.dataplane.outage import wait_out
 from weft.model.errors import (
     Disconnected,
     ExtentLost,
+    FlushInterrupted,
     GrantExpired,
     GrantForged,
     NotSupported,
@@ -43,6 +44,7 @@ from weft.model.errors import (
     Unreachable,
     WeftError,
 )
+from weft.model.version import VERSION
 
 T = TypeVar("T")
 Ranges = tuple[int, list[object], int]
@@ -185,10 +187,6 @@ class ArrayLink:
         """As `write`, for `length` bytes that are not sent: the region's byte `o` becomes `pattern[o % 8]`."""
         self._run(lambda channel, access: channel.fill(access.native, ranges, start, length, pattern), writes=True)
 
-    def unequal_stripes(self, stripes: Sequence[int]) -> list[int]:
-        """Those of these stripes whose replicas differ."""
-        return self._run(lambda channel, access: channel.unequal_stripes(access.native, stripes))
-
     def refresh(self) -> ArrayGrant:
         """Ask the coordinator for the array's current state. Raises RegionNotFound if it was deleted."""
         with self._lock:
@@ -234,7 +232,13 @@ class ArrayLink:
             raise failure
         if isinstance(failure, GrantForged):
             # It has proved that it has the coordinator's secret, so it can only be unable to read this kind of grant.
-            raise NotSupported(f"{node} runs a version without arrays; upgrade Weft there", node=node) from failure
+            message = f"{node} runs an older version of Weft than this program's {VERSION}; upgrade it there"
+            raise NotSupported(message, node=node) from failure
+        if isinstance(failure, FlushInterrupted):
+            # A connection remembers the refusal, and a repair changes the grant.
+            if (access := self._replace(used)).granted.generation == used.granted.generation:
+                raise failure
+            return access
         is_outdated = isinstance(failure, StaleGeneration | GrantExpired)
         if not (is_outdated or failure.temporary or isinstance(failure, ExtentLost)):
             raise failure
@@ -281,18 +285,20 @@ class ArrayLink:
 
     def _grant(self, failed: Sequence[str] = (), generation: int = 0) -> ArrayGrant:
         session, name = self.session, self.key.name
-        body = ArrayGrantBody(holder=session.holder, failed=list(failed), generation=generation, repair=self._repairs)
+        body = ArrayGrantBody(
+            holder=session.holder, failed=list(failed), generation=generation, repair=self._repairs, forwards=True
+        )
         granted = session.ask(session.coordinator.grant_array(name, body))
         if RegionKey.of(granted.region) != self.key:
             raise RegionNotFound(f"array {name!r} was deleted, and its name was reused; open it again", region=name)
         if self._repairs:
             first = granted if self._access is None else self._access.granted
             if not granted.region.sealed or granted.generation != first.generation:
-                raise RegionNotSealed(f"array {name!r} was unsealed while its replicas were compared", region=name)
+                raise RegionNotSealed(f"array {name!r} was unsealed meanwhile", region=name)
         return granted
 
     def _native(self, granted: ArrayGrant) -> _Access:
-        layout = _with_last(granted.region.layout, frozenset(granted.region.silent))
+        layout = granted.region.layout
         _, only = transport_settings()
         records = prefer_loopback(endpoint_records(granted.endpoints))
         lenders = LenderTransports(self.key.name, self.session.holder, only=only).lenders(records)
@@ -304,6 +310,7 @@ class ArrayLink:
                 (name, host, port, None if rdma is None else structs.astuple(rdma))
                 for name, host, port, rdma in lenders
             ],
+            avoided=granted.region.silent,
             near=only in (None, "ipc"),
             grant=granted.grant,
             is_sealed=granted.region.sealed,
@@ -325,16 +332,6 @@ def _errno_of(failure: WeftError) -> int:
     return int(failure.facts.get("errno", 0))
 
 
-def _with_last(layout: LayoutInfo, lenders: frozenset[str]) -> LayoutInfo:
-    """The layout with the replicas of these lenders last."""
-
-    def reordered(extent: ExtentInfo) -> ExtentInfo:
-        return structs.replace(extent, replicas=sorted(extent.replicas, key=lambda one: one.node_id in lenders))
-
-    bands = [structs.replace(band, extents=list(map(reordered, band.extents))) for band in layout.bands]
-    return structs.replace(layout, bands=bands)
-
-
 def _extent(layout: LayoutInfo, index: int) -> tuple[int, ExtentInfo]:
     """An extent, and the offset of its first byte in the region."""
     return next(
@@ -349,7 +346,7 @@ def _unavailable(
     region: RegionInfo, index: int, node: str, reason: str, is_coordinator_down: bool = False
 ) -> PageUnavailable:
     is_lost = index in region.lost_extents
-    remedy = "delete the array and fill it again; replicas=2 survives this" if is_lost else "check `weft status`"
+    remedy = "delete the array and fill it again" if is_lost else "check `weft status`"
     if is_coordinator_down and not is_lost:
         remedy = "the coordinator does not respond either; restart it"
         if not region.sealed and len(_extent(region.layout, index)[1].replicas) > 1:

@@ -53,7 +53,9 @@ class Attachment:
         attachment_id: str,
         generation: int,
         peers: list[Lender],
+        is_torn: bool = False,
     ) -> None:
+        self._is_torn = is_torn
         self._memory = memory
         self._attachment_id = attachment_id
         self._generation = generation
@@ -249,6 +251,9 @@ class Attachment:
         ...     memory.write(0, b"abc"), memory.flush()
         (3, 4096)
         """
+        if self._is_torn:
+            self._memory.commit_everywhere()
+            self._is_torn = False
         return flush_with_failover(self._memory, self._lease, timeout_in_ms(timeout, timeout_ms))
 
     def forget(self, offset: int = 0, size_bytes: int | None = None) -> int:
@@ -303,7 +308,7 @@ class Attachment:
 
     @property
     def interrupted_flush(self) -> bool:
-        """Whether an earlier writer died during a flush, and some affected extents have not been flushed since."""
+        """Whether an earlier writer died during a flush, and none has flushed since. That needs `salvage=True`."""
         return self._memory.interrupted_flush
 
     def stats(self) -> FaultStats:

@@ -17,6 +17,7 @@ from weft.client.regions import notebook_cells
 from weft.client.regions.array_sealing import complete_seal
 from weft.client.regions.attachment import Attachment, kept_by_arrays
 from weft.client.regions.coordinator_lease import CoordinatorLease, release_quietly
+from weft.client.regions.deletion import fence_deleted
 from weft.client.regions.holder_lock import forget, is_abandoned
 from weft.client.regions.inherited_leases import is_left_to_descendants
 from weft.client.regions.private_page_storage import serve_places
@@ -37,6 +38,7 @@ from weft.model.errors import (
     RegionInUse,
     RegionNotReady,
 )
+from weft.model.region import SALVAGE_TORN
 from weft.model.sizes import format_size, parse_size
 
 Mode = Literal["read", "exclusive", "private"]
@@ -144,7 +146,8 @@ class Region:
             mode: `exclusive` is read-write and allows no other attachment. `read` and `private` need a sealed region
                 and allow any number. `private` is copy-on-write, and evicts modified pages to temporary regions.
             takeover: Fence another exclusive holder. One that died on this machine is detached in any case.
-            salvage: Attach a damaged region. Accessing a lost page raises SIGBUS, or an exception from `read`.
+            salvage: Attach a damaged region. Accessing a lost page raises SIGBUS, or an exception from `read`. If a
+                writer ended during a flush, it mixes old and new pages, and is healthy again after `flush()`.
             local: The resident memory limit, such as "2GiB". Default: half of the free memory. More is evicted under
                 memory pressure on the program, its cgroup or the machine. `Attachment.set_local` changes the limit.
             touch_order: Prefetch in the `touch_order()` of an earlier attachment.
@@ -204,13 +207,8 @@ class Region:
         records = prefer_loopback(endpoint_records(opened.endpoints))
         lenders = lease.transports.lenders(records)
         try:
-            if self.state == "damaged" and not salvage:
-                raise RegionNotReady(
-                    f"region {self.name!r} is damaged: {self._info.error or 'a lender is gone'}. Attach it with "
-                    "salvage=True to save what is left, then delete it and fill it again",
-                    region=self.name,
-                    state=self.state,
-                )
+            if not salvage:
+                refuse_damaged(self._info)
             memory = RegionMemory.map(
                 region=opened.region.name,
                 size_bytes=opened.region.size_bytes,
@@ -238,7 +236,12 @@ class Region:
             lease.transports.is_mapped = _mapped_lenders(memory, opened.region.layout)
             lease.transports.log_changes(records, lease.lenders)
             attachment = Attachment(
-                memory, lease, attachment_id=opened.attachment_id, generation=opened.generation, peers=lenders
+                memory,
+                lease,
+                attachment_id=opened.attachment_id,
+                generation=opened.generation,
+                peers=lenders,
+                is_torn=opened.region.interrupted_flush and not opened.region.lost_extents,
             )
         except BaseException as error:
             release_quietly(lease)
@@ -256,6 +259,7 @@ class Region:
 
         Raises:
             RegionInUse: A program has the region attached for writing.
+            RegionNotReady: Its last writer ended during a flush.
             RegionNotFound: The region was deleted.
 
         >>> cluster.region("scratch", size="2MiB").seal().sealed
@@ -300,14 +304,17 @@ class Region:
         >>> cluster.regions()
         []
         """
+        self.refresh()
         self._ask_without_dead_holders(
             lambda: self._session.coordinator.delete_region(self.name, force=force), ends_descendants=True
         )
+        fence_deleted(self._session, self._info)
         self._session.ask(self._session.coordinator.await_deletion(self.name, region_id=self._info.region_id))
 
     def _place_maker(self, attachment_id: str) -> Callable[[int], Attachment]:
         """Return a function that attaches a new temporary region for changed pages of a private attachment."""
-        session, replicas, numbers = self._session, self._info.replicas, itertools.count(1)
+        session, numbers = self._session, itertools.count(1)
+        replicas = 1 if self._info.has_default_replicas else self._info.replicas
 
         def make_place(size_bytes: int) -> Attachment:
             number = next(numbers)
@@ -363,6 +370,17 @@ class Region:
         return (
             f"<Region {self.name!r}, {format_size(self.size_bytes)}, {self.state}{', sealed' if self.sealed else ''}>"
         )
+
+
+def refuse_damaged(info: RegionInfo) -> None:
+    """Raise RegionNotReady if a part of the region is lost, or it mixes two states."""
+    if info.state != "damaged":
+        return
+    remedy = "Attach it with salvage=True to save what is left, then delete it and fill it again"
+    message = f"region {info.name!r} is damaged: {info.error or 'a lender is gone'}"
+    raise RegionNotReady(
+        f"{message}. {remedy if info.lost_extents else SALVAGE_TORN}", region=info.name, state=info.state
+    )
 
 
 def _faults_of(memory: RegionMemory) -> Callable[[], FaultsBody]:

@@ -17,6 +17,7 @@ from weft.client.regions.coordinator_lease import CoordinatorLease
 from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.lease_renewal import start_renewal, with_failover
 from weft.client.regions.leased_memory import Bands, Extents
+from weft.client.regions.region import refuse_damaged
 from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import Lender
 from weft.client.regions.undetached_attachments import RELEASE_PATIENCE_S, release_lease
@@ -26,7 +27,7 @@ from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import RdmaRecord, RegionPages
 from weft.dataplane.region_errors import name_region, naming_region
 from weft.model.constants import PAGE_BYTES
-from weft.model.errors import RegionNotReady, WeftError
+from weft.model.errors import WeftError
 
 _log: Final = logging.getLogger(__name__)
 
@@ -120,13 +121,7 @@ def attach_unmapped(session: Session, name: str, *, writes: bool = False) -> Ite
 
 def _connect(session: Session, opened: AttachmentOpenedBody, lenders: Sequence[Lender], *, near: bool) -> RegionPages:
     region = opened.region
-    if region.state == "damaged":
-        raise RegionNotReady(
-            f"region {region.name!r} is damaged: {region.error or 'a lender is gone'}. In Python, "
-            "attach(salvage=True) reads what is left; then delete the region and fill it again",
-            region=region.name,
-            state=region.state,
-        )
+    refuse_damaged(region)
     cluster_id = session.ask(session.coordinator.cluster_id())
     try:
         return RegionPages(

@@ -20,9 +20,10 @@ from weft.client.sharing.arrow_values import compacted, unsafe_extension
 from weft.client.sharing.stored_form import Packer
 from weft.client.sharing.values import node_of
 from weft.model.array import ArrayDescription
+from weft.model.region import Replicas
 
 
-def store_table(session: Session, name: str, source: TableSource, replicas: int, replaces: Replaces) -> None:
+def store_table(session: Session, name: str, source: TableSource, replicas: Replicas, replaces: Replaces) -> None:
     """Raises ValueError if the source cannot be shared, or changes meanwhile."""
     fields = list(map(_without_unknown_extension, source.schema))
     source = source._replace(schema=pa.schema(fields, source.schema.metadata))

@@ -16,6 +16,7 @@ from weft.client.sharing.stored_form import Bytes, Packer, Unpacker, Write
 from weft.client.sharing.values import node_of, root_of, value_of
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import BadArgument, RegionNotFound, RegionNotReady
+from weft.model.region import Replicas
 
 _COPIED_BYTES_MAX: Final = 1 << 20
 """A smaller value is copied: its mapping would cost threads, and more time."""
@@ -27,7 +28,7 @@ _OPENINGS_MAX: Final = 100
 _BYTE: Final = np.dtype(np.uint8)
 
 
-def publish(session: Session, name: str, value: Any, replicas: int, *, allow_pickle: bool) -> None:
+def publish(session: Session, name: str, value: Any, replicas: Replicas, *, allow_pickle: bool) -> None:
     """See `Cluster.share`."""
     check_name(session, name, "value")
     packer = Packer(node_of, allow_pickle=allow_pickle)

@@ -19,13 +19,14 @@ from weft.client.session import Session
 from weft.client.sharing.stored_form import HEAD_BYTES, Node, Packer, Unpacker, manifest_end
 from weft.client.sharing.values import node_of, value_of
 from weft.model.array import ArrayDescription
+from weft.model.region import Replicas
 
 _ARRAY_KINDS: Final = ("ndarray", "torch.Tensor")
 _CONTAINER_KINDS: Final = ("plain", "dict", "OrderedDict", "state")
 
 
 def store_arrays(
-    session: Session, name: str, sources: Mapping[str, BlockSource], replicas: int, replaces: Replaces
+    session: Session, name: str, sources: Mapping[str, BlockSource], replicas: Replicas, replaces: Replaces
 ) -> None:
     """Publish a `dict` or an `OrderedDict` of arrays or tensors. A source that occurs twice is stored once."""
     parts: dict[BlockSource, list[int]] = {}

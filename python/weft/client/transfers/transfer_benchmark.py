@@ -139,7 +139,7 @@ def measure_transfers(cluster: Cluster, node_id: str) -> Iterator[Measurement]:
         )
     share = min(_SHARE_BYTES, max(MIB * 2, free // _LENDERS_MAX // (2 * MIB) * (2 * MIB)))
     # A region is spread over all lenders, so its size includes one share for each of them.
-    region = cluster.region(f"bench-{secrets.token_hex(4)}", size=min(free, share * _LENDERS_MAX))
+    region = cluster.region(f"bench-{secrets.token_hex(4)}", size=min(free, share * _LENDERS_MAX), replicas=1)
     try:
         opened = cluster.ask(cluster.coordinator.attach(region.name, "exclusive", cluster.holder))
         extent = next(

@@ -15,6 +15,7 @@ from weft.coordinator.liveness.refusals import Refusals
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
 from weft.core.array_generations import takes_writers
+from weft.core.followers import has_followers
 from weft.core.region import existing_region, mapping_attachments, usable_region
 from weft.model.attachment import Mode, Right
 from weft.model.commands import PublishRegion
@@ -51,12 +52,15 @@ class ArrayHandlers:
             await self._refusals.give_up(region, body.holder, frozenset(map(NodeId, body.failed)))
         state, region = self._writer.state, self._array(name)
         assert state.ledger is not None, "a region is planned in a ledger"
+        rights = Right.READ if region.sealed and not body.repair else Right.READ | Right.WRITE
+        if Right.WRITE in rights and body.forwards and has_followers(region):
+            rights |= Right.FORWARD
         grant = Grant(
             cluster_id=state.ledger.cluster_id,
             region_id=region.region_id,
             generation=region.floor,
             mode=Mode.SHARED,
-            rights=Right.READ if region.sealed and not body.repair else Right.READ | Right.WRITE,
+            rights=rights,
             holder=body.holder,
             expires_at_ms=self._clock.now_ms() + LEASE_MS,
         )

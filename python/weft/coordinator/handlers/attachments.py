@@ -84,7 +84,7 @@ class AttachmentHandlers:
             generation=attachment.generation,
             grant=grant,
             expires_at_ms=expires_at_ms,
-            region=show_region(state, region, self._faults),
+            region=show_region(state, region, self._faults, self._beats),
             endpoints=lender_endpoints(state, region),
         )
 
@@ -106,7 +106,7 @@ class AttachmentHandlers:
         if attachment.mode is Mode.EXCLUSIVE:
             await self._refusals.give_up(region, attachment.holder, frozenset(map(NodeId, call.body.node_ids)))
         state = self._writer.state
-        return show_region(state, existing_attachment(state, *_names(call))[0], self._faults)
+        return show_region(state, existing_attachment(state, *_names(call))[0], self._faults, self._beats)
 
     async def close_attachment(self, call: Call) -> AttachmentDetached:
         """DELETE /regions/{name}/attachments/{attachment_id}."""
@@ -188,9 +188,9 @@ class AttachmentHandlers:
         state = self._writer.state
         attachment = state.attachments.get(attachment_id)
         region = state.regions.get(attachment.region_id) if attachment is not None else None
-        if region is None or name not in (region.name, region.alias):
+        if attachment is None or region is None or name not in (region.name, region.alias):
             return []
-        return unconfirmed_lenders(state, region, self._beats)
+        return unconfirmed_lenders(state, region, self._beats, settled=attachment.mode is Mode.EXCLUSIVE)
 
 
 def _names(call: Call) -> tuple[RegionName, AttachmentId]:

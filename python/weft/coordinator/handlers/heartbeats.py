@@ -22,6 +22,7 @@ from weft.coordinator.writer.writer import Writer
 from weft.core.access import check_admitted
 from weft.core.cluster import existing_cluster
 from weft.core.extent_replica_plan import held_memory
+from weft.core.followers import followers_of
 from weft.core.holdings import AssignedExtent, target_extents, target_generation
 from weft.core.lender_reports import LenderReport, is_provisional
 from weft.core.node import existing_node
@@ -29,6 +30,8 @@ from weft.core.region import USABLE_STATES
 from weft.model.array import HOLDS_ARRAYS
 from weft.model.errors import NodeNotFound, WeftError
 from weft.model.ids import Generation, NodeId, RegionId, parse_incarnation, parse_node_id, spell_incarnation
+from weft.model.node import NodeStatus
+from weft.model.region import Replica
 from weft.serve import Call
 from weft.telemetry import Metrics
 
@@ -125,6 +128,7 @@ class HeartbeatHandlers:
                 for one in extents
                 if one.provisional and not self._is_temporary(RegionId(one.region_id))
             ),
+            unsettled=frozenset((RegionId(one.region_id), one.index) for one in extents if one.unsettled),
             holds_arrays=HOLDS_ARRAYS in body.observations.counters,
             failed={
                 (RegionId(one.region_id), one.index): one.error or NO_REASON for one in extents if one.state == "failed"
@@ -143,6 +147,10 @@ class HeartbeatHandlers:
         state = self._writer.state
         cluster, ledger = existing_cluster(state), state.ledger
         assert ledger is not None, "a cluster is founded in a ledger"
+        node = state.nodes.get(node_id)
+        silent = (
+            self._beats.silent() if node is not None and node.reserved_bytes and not node.lend_bytes else frozenset()
+        )
         return BeatReply(
             generation=target_generation(state, node_id),
             cluster_id=ledger.cluster_id.hex(),
@@ -152,13 +160,14 @@ class HeartbeatHandlers:
             extents=[
                 TargetExtent(
                     region_id=held.region.region_id,
-                    name=held.region.name,
+                    name=held.region.alias or held.region.name,
                     index=held.extent.index,
                     size_bytes=held.extent.size_bytes,
                     generation=held.region.floor,
                     copy_from=None if held.copy is None else self._source(held),
-                    is_alone=self._is_alone(held, node_id),
+                    is_alone=self._is_alone(held, node_id, silent),
                     is_backed=held.copy is None and held.region.state in USABLE_STATES,
+                    followers=followers_of(state, held, node_id),
                 )
                 for held in target_extents(state, node_id)
             ],
@@ -171,11 +180,20 @@ class HeartbeatHandlers:
             keyring_version=self._rotation.keyring_version,
         )
 
-    def _is_alone(self, held: AssignedExtent, node_id: NodeId) -> bool:
-        """Whether no other node has what was flushed to an extent, whatever its writer does next."""
+    def _is_alone(self, held: AssignedExtent, node_id: NodeId, silent: frozenset[NodeId]) -> bool:
+        """Whether no other node has what was flushed to an extent, whatever its writer does next.
+
+        One that is silent or offline may be gone, and one that lends nothing may be about to stop too.
+        """
         place = (held.region.region_id, held.extent.index)
-        others = (replica for replica in held.extent.replicas if replica.node_id != node_id)
-        return all(is_provisional(self._beats.reports, other, place) for other in others)
+        others = (
+            replica for replica in held.extent.replicas if replica.node_id != node_id and replica.node_id not in silent
+        )
+        return all(is_provisional(self._beats.reports, other, place) or not self._stays(other) for other in others)
+
+    def _stays(self, replica: Replica) -> bool:
+        node = self._writer.state.nodes.get(replica.node_id)
+        return node is not None and node.lend_bytes > 0 and node.status is not NodeStatus.OFFLINE
 
     def _moving(self, node_id: NodeId) -> int:
         """How many extents of a node that lends nothing any more are still moved to others."""

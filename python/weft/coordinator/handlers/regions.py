@@ -3,10 +3,12 @@
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec import structs
+
 from weft.api.cluster import PageBody, parse_address
 from weft.api.endpoints import EndpointInfo, endpoint_to_body
 from weft.api.nodes import NodeMemoryInfo
-from weft.api.regions import ATTACH_MS_MAX, RegionDeleting, RegionInfo, RegionList, region_info
+from weft.api.regions import ATTACH_MS_MAX, RegionBody, RegionDeleting, RegionInfo, RegionList, region_info
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
@@ -18,19 +20,22 @@ from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
 from weft.core.cluster import existing_cluster
 from weft.core.extent_replica_plan import held_memory
+from weft.core.lender_reports import is_settled, is_torn
 from weft.core.node import existing_node
-from weft.core.region import can_lend, existing_region, living_holders
+from weft.core.region import can_lend, existing_region, living_holders, mapping_attachments
 from weft.core.state import View
-from weft.model.commands import DeleteRegion, PlanRegion, SealRegion, UnsealRegion
-from weft.model.errors import CapacityExceeded, InvalidField, LenderSilent
+from weft.model.commands import AddReplicas, DeleteRegion, PlanRegion, SealRegion, UnsealRegion
+from weft.model.errors import CapacityExceeded, InvalidField, LenderSilent, RegionNotReady
 from weft.model.events import RegionPlanned
 from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name, refuse_dot_segment, spell_node_id
-from weft.model.region import ExtentHeat, Region, RegionState, locate
+from weft.model.node import Node
+from weft.model.region import SALVAGE_TORN, ExtentHeat, Region, RegionState, locate
 from weft.model.stripes import STRIPE_BYTES
 from weft.serve import Call
 
 _NAMED_MAX: Final = 8
 """Nodes that an error names."""
+_TORN: Final = "a writer ended during a flush, so it mixes old and new pages"
 
 
 @dataclass
@@ -57,7 +62,7 @@ class RegionHandlers:
             name=name,
             size_bytes=call.body.size_bytes,
             lenders_max=call.body.lenders,
-            replicas=call.body.replicas,
+            replicas=_replicas_of(call.body),
             temporary=call.body.temporary,
             cut_off=self._reachability.cut_off() | outdated,
             avoided=self._beats.avoided,
@@ -76,7 +81,7 @@ class RegionHandlers:
             answer = await self._writer.submit(command, call.cause)
         (event,) = answer.events
         assert isinstance(event, RegionPlanned), "planning a region is one event"
-        return show_region(self._writer.state, self._current(name), self._faults)
+        return show_region(self._writer.state, self._current(name), self._faults, self._beats)
 
     async def show_region(self, call: Call) -> RegionInfo:
         """GET /regions/{name}, waiting while it is only planned."""
@@ -84,7 +89,7 @@ class RegionHandlers:
         existing_region(self._writer.state, name)
         await self._changes.until(lambda: not self._is_planned(name), call.query.wait_ms)
         unusable = self._reachability.unusable()
-        return show_region(self._writer.state, self._current(name), self._faults, unusable)
+        return show_region(self._writer.state, self._current(name), self._faults, self._beats, unusable)
 
     async def list_regions(self, call: Call) -> RegionList:  # noqa: ARG002
         """GET /regions."""
@@ -94,7 +99,7 @@ class RegionHandlers:
         lenders = [node for node in state.nodes.values() if can_lend(node, unusable)]
         regions = sorted(state.regions.values(), key=_by_name)
         return RegionList(
-            regions=[show_region(state, region, self._faults, unusable) for region in regions],
+            regions=[show_region(state, region, self._faults, self._beats, unusable) for region in regions],
             lent_bytes=sum(node.lend_bytes for node in lenders),
             free_bytes=sum(node.free_bytes // STRIPE_BYTES * STRIPE_BYTES for node in lenders),
         )
@@ -140,17 +145,29 @@ class RegionHandlers:
         """POST /regions/{name}/seal."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
+        region = self._current(name)
+        if region.generation and not region.sealed and not mapping_attachments(self._writer.state, region):
+            await self._await_fence(name)  # Only then do lenders know whether the last writer has finished its flush.
+            if is_torn(self._current(name), self._beats.reports):
+                message = f"region {name!r} is damaged: {_TORN}. {SALVAGE_TORN}"
+                raise RegionNotReady(message, region=name, state="damaged")
         await self._writer.submit(SealRegion(name=name), call.cause)
         if self._current(name).array is not None:
             await self._await_fence(name)
-        return show_region(self._writer.state, self._current(name), self._faults)
+        return show_region(self._writer.state, self._current(name), self._faults, self._beats)
 
     async def unseal_region(self, call: Call) -> RegionInfo:
         """POST /regions/{name}/unseal."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
         await self._writer.submit(UnsealRegion(name=name), call.cause)
-        return show_region(self._writer.state, self._current(name), self._faults)
+        return show_region(self._writer.state, self._current(name), self._faults, self._beats)
+
+    async def add_replicas(self, call: Call) -> RegionInfo:
+        """POST /regions/{name}/replicas."""
+        name = parse_region_name(call.path["name"])
+        await self._writer.submit(AddReplicas(name=name, replicas=call.body.replicas), call.cause)
+        return show_region(self._writer.state, self._current(name), self._faults, self._beats)
 
     async def delete_region(self, call: Call) -> RegionDeleting:
         """DELETE /regions/{name}."""
@@ -160,10 +177,10 @@ class RegionHandlers:
         return RegionDeleting(name=name)
 
     async def _await_fence(self, name: RegionName) -> None:
-        """Wait until every live lender refuses the writers of an array that was sealed."""
+        """Wait until every live lender refuses earlier writers, and has forwarded what they wrote to an array."""
 
         def missing() -> list[NodeId]:
-            return unconfirmed_lenders(self._writer.state, self._current(name), self._beats)
+            return unconfirmed_lenders(self._writer.state, self._current(name), self._beats, settled=True)
 
         lenders = frozenset(replica.node_id for replica in self._current(name).holders())
         if not await self._changes.until(lambda: not missing(), ATTACH_MS_MAX, lenders):
@@ -186,11 +203,22 @@ class RegionHandlers:
         return existing_region(self._writer.state, name)
 
 
-def show_region(view: View, region: Region, faults: Faults, unusable: frozenset[NodeId] = frozenset()) -> RegionInfo:
+def _replicas_of(body: RegionBody) -> int | None:
+    if body.replicas is None and body.temporary:
+        return 1
+    return None if body.replicas == "default" else body.replicas
+
+
+def show_region(
+    view: View, region: Region, faults: Faults, beats: Heartbeats, unusable: frozenset[NodeId] = frozenset()
+) -> RegionInfo:
     """A region with its open attachments, and what their programs reported. `unusable` are nodes that do not answer."""
     found = (view.attachments.get(attachment_id) for attachment_id in region.attachment_ids)
     attachments = [attachment for attachment in found if attachment is not None]
-    return region_info(region, attachments, faults.reports, faults.heat(region), silent_lenders(region, unusable))
+    info = region_info(region, attachments, faults.reports, faults.heat(region), silent_lenders(region, unusable))
+    if is_torn(region, beats.reports):
+        return structs.replace(info, state="damaged", error=region.error or _TORN, interrupted_flush=True)
+    return info
 
 
 def silent_lenders(region: Region, unusable: frozenset[NodeId]) -> list[NodeId]:
@@ -204,10 +232,19 @@ def lender_endpoints(view: View, region: Region) -> dict[str, EndpointInfo]:
     return {endpoint.node_id: endpoint_to_body(endpoint) for endpoint in found if endpoint is not None}
 
 
-def unconfirmed_lenders(view: View, region: Region, beats: Heartbeats) -> list[NodeId]:
-    """The live lenders of a region that have not confirmed their current target, and so its floor."""
+def unconfirmed_lenders(view: View, region: Region, beats: Heartbeats, *, settled: bool) -> list[NodeId]:
+    """The live lenders of a region that have not confirmed their current target, and so its floor.
+
+    With `settled`, also those from which other replicas may still differ.
+    """
+
+    def has_confirmed(node: Node) -> bool:
+        if not beats.holds(node.node_id, node.generation):
+            return False
+        return not settled or is_settled(beats.reports[node.node_id], region)
+
     nodes = (view.nodes.get(node_id) for node_id in living_holders(view, region, beats.silent()))
-    return [node.node_id for node in nodes if node is not None and not beats.holds(node.node_id, node.generation)]
+    return [node.node_id for node in nodes if node is not None and not has_confirmed(node)]
 
 
 def _by_name(region: Region) -> RegionName:

@@ -41,7 +41,7 @@ from weft.journal.incomplete_mark import read_filling
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.journal.sqlite import TAIL_NOTE, holds_nothing
 from weft.journal.tail_note import read_tail
-from weft.model.errors import JournalDamaged, JournalFailed, LayerFailed, LayerRefused, LogForked
+from weft.model.errors import JournalDamaged, JournalFailed, LayerFailed, LayerRefused, LogForked, Misconfigured
 from weft.model.ids import Position
 from weft.receipts import PublicKey, SigningKey
 from weft.runtime.interfaces import Clock
@@ -65,7 +65,7 @@ async def recover_log(
 ) -> None:
     """Complete the log from the layers, or restore it if the journal is empty or damaged. Raises `JournalFailed`."""
     if shared is None and snapshots is not None:
-        _warn_of_shared_journal(settings, log)
+        _refuse_forgotten_journal(settings)
         await asyncio.to_thread(finish_exchange_if_any, settings.data_dir, snapshots)
     lasting = [layer for layer in layers if not isinstance(layer, MemoryLayer)]
     if lasting and settings.is_secret_kept:
@@ -124,11 +124,12 @@ async def recover_log(
     _tell(log, "the journal held no log; it was restored from the layers", restored)
 
 
-def _warn_of_shared_journal(settings: CoordinatorSettings, log: Log) -> None:
-    if last_used_shared_journal(settings.data_dir):
-        log.warning(
-            "this coordinator last ran on PostgreSQL or NATS, and now uses a separate SQLite journal; to rejoin "
-            "its cluster, stop it and set WEFT_JOURNAL as at its last start"
+def _refuse_forgotten_journal(settings: CoordinatorSettings) -> None:
+    if not settings.is_journal_given and last_used_shared_journal(settings.data_dir):
+        raise Misconfigured(
+            "this coordinator last ran on PostgreSQL or NATS; set WEFT_JOURNAL as at its last start, or to "
+            "`sqlite` for a separate cluster",
+            variable="WEFT_JOURNAL",
         )
 
 

@@ -19,6 +19,7 @@ from weft.coordinator.scheduling.extent_moves import Moves
 from weft.coordinator.writer.writer import Writer, internal_cause
 from weft.core.extent_replica_plan import EXTENT_COPIES_MAX, Seen, due, is_at_rest
 from weft.core.lender_reports import LenderReport
+from weft.core.replica_count import count_machines
 from weft.core.state import Draft, State
 from weft.model.commands import Command
 from weft.model.errors import Rejected
@@ -71,6 +72,8 @@ class Extents:
         # Dictionaries without values instead of sets, because a simulation must be repeatable and a set has no order.
         self._restless: dict[RegionId, None] = {}
         self._failing: dict[RegionId, None] = {}
+        self._machines = 0
+        self._have_nodes_changed = True
         # Since when the copies of a region have taken no step.
         self._copying: dict[RegionId, int] = {}
         metrics.gauge("weft_regions_moving", "Regions whose extents are copied or moved.", lambda: len(self._restless))
@@ -100,6 +103,7 @@ class Extents:
                 self._copied.pop(region_id, None)
         for node_id in draft.nodes.changed:
             self._restless.update(dict.fromkeys(draft.holdings.get(node_id) or ()))
+        self._have_nodes_changed |= bool(draft.nodes.changed or draft.endpoints.changed)
 
     async def take_report(self, node_id: NodeId, report: LenderReport) -> None:
         """Submit what follows from a node's report, so that copying need not wait for the next sweep."""
@@ -119,6 +123,7 @@ class Extents:
         failing, self._failing = self._failing, {}
         self._restless.update(failing)
         state = self._writer.state
+        self._note_machines(state)
         self._restless.update(dict.fromkeys(self._moves.plan(state, self._no_targets(), self._paused())))
         if not self._restless:
             return []
@@ -142,6 +147,15 @@ class Extents:
             return False
         seen = structs.replace(self._seen(), paused=frozenset())
         return not due(self._writer.state, self._regions(self._restless), self._busy(), seen)
+
+    def _note_machines(self, state: State) -> None:
+        """Look at the regions with the default number of replicas when that has changed."""
+        if not self._have_nodes_changed:
+            return
+        before, self._machines = self._machines, count_machines(state, state.nodes.values())
+        self._have_nodes_changed = False
+        if self._machines != before:
+            self._restless.update({one.region_id: None for one in state.regions.values() if one.has_default_replicas})
 
     def _no_targets(self) -> frozenset[NodeId]:
         """The nodes to which no extent moves that may as well stay where it is."""

@@ -21,7 +21,7 @@
     │   └── RefusedByPeer            BadFrame · UnsupportedVersion · WrongCluster · WrongSecret · NotAuthenticated
     │                                GrantForged · GrantExpired · StaleGeneration · ExtentLost · UnknownHandle
     │                                OutOfRange · ReadOnly · TooLarge · NotSupported · TlsMismatch
-    │                                CertificateRefused
+    │                                CertificateRefused · FlushInterrupted
     ├── Failed                       a machine, a disk or a deadline failed
     │   ├── Unavailable (NotTheWriter) · LenderSilent · CloudProfileOff · Internal · PoolUnavailable
     │   ├── AdmissionRejected · QueueFullDropped

@@ -29,6 +29,10 @@ class CertificateRefused(RefusedByPeer, code="certificate_refused"):
     """One peer rejected the other's certificate; the message gives the reason and the peer."""
 
 
+class FlushInterrupted(RefusedByPeer, code="flush_interrupted"):
+    """A program that had an array mapped ended during a flush, so the array mixes old and new pages."""
+
+
 class NotAuthenticated(RefusedByPeer, code="not_authenticated"):
     """A request arrived before the handshake completed."""
 

@@ -5,13 +5,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use weft_sys::clock;
 use weft_sys::memory::Span;
-use weft_wire::{STRIPE_BYTES, STRIPE_DIGEST_TOPIC};
+use weft_wire::{FORWARDING_TOPIC, Forwarding, Grant, Range, Rights, STRIPE_BYTES, STRIPE_DIGEST_TOPIC};
 
 use crate::array::error::ArrayError;
 use crate::array::selection::Selection;
-use crate::region::attached_region::place;
+use crate::region::attached_region::place_from;
 use crate::region::batch::Batch;
 use crate::region::client::RegionClient;
 use crate::region::exchange::{Failures, Policy};
@@ -20,13 +22,17 @@ use crate::region::replicas::Placement;
 use crate::region::requests::{Division, ExtentRequests, Gatherer, Operation, Pattern, Request};
 use crate::{ConnectOptions, Identity, LenderError, RegionSpec, TransportError, Upgrade};
 
-/// From this size on, a read of a sealed array uses all replicas. Sealing repairs single stripes from the first one.
+/// From this size on, a read of a sealed array uses all replicas.
 const SPREAD_BYTES_MIN: u64 = 2 * STRIPE_BYTES;
+/// How long a write waits for a first replica that still reports progress. It also waits for earlier writes of others.
+const FORWARDING_MAX: Duration = Duration::from_secs(600);
 
 /// A grant for an array, with the layout in which it is valid. Threads share it.
 pub struct ArrayAccess {
     placement: Placement,
     is_sealed: bool,
+    /// Whether writes go to the first replica only, which forwards them.
+    is_forwarded: bool,
 }
 
 /// A home of each lender that has not confirmed the grant of a read in time; see [`ArrayChannel::read`].
@@ -37,7 +43,26 @@ pub struct Unconfirmed(pub Vec<usize>);
 impl ArrayAccess {
     /// The copies in `spec` are those that are being filled. Reads prefer the first replica of each extent.
     pub fn new(spec: RegionSpec, is_sealed: bool, identity: &Arc<Identity>, options: &ConnectOptions) -> Self {
-        Self { placement: place(spec, identity, options, &Arc::<[ExtentHeat]>::default()), is_sealed }
+        Self { is_sealed, ..Self::of_extent(0, spec, identity, options) }
+    }
+
+    /// The access of an extent's first replica to the others. `spec` describes a region that is only this extent.
+    pub fn of_extent(index: u32, spec: RegionSpec, identity: &Arc<Identity>, options: &ConnectOptions) -> Self {
+        let is_forwarded = Grant::claimed_rights(&spec.grant).is_some_and(Rights::is_forwarded);
+        let placement = place_from(index, spec, identity, options, &Arc::<[ExtentHeat]>::default());
+        Self { placement, is_sealed: false, is_forwarded }
+    }
+
+    /// Has reads prefer replicas on other lenders than these.
+    pub fn avoid(&self, lenders: &[String]) {
+        let router = &self.placement.router;
+        for extent in 0..router.extent_count() {
+            for home in router.homes_of(extent).replicas {
+                if lenders.iter().any(|name| **name == **self.lender_name(*home)) {
+                    router.avoid_home(extent, *home);
+                }
+            }
+        }
     }
 
     /// Sets the upgrade from TCP to a faster transport for connections to a lender.
@@ -79,14 +104,30 @@ struct Transfer<'a> {
 
 impl Transfer<'_> {
     fn requests(&self, access: &ArrayAccess, division: Division) -> Result<Vec<ExtentRequests>, ArrayError> {
-        let (mut gatherer, mut at) = (Gatherer::new(&access.placement.router, self.operation.clone(), division), 0);
-        for range in self.selection.ranges(self.start, self.length).ok_or(ArrayError::OutOfRange)? {
-            let memory = self.memory.map(|all| all.part(at, range.length as usize).expect("as long as the selection"));
-            gatherer.add(range, memory).ok_or(ArrayError::OutOfRange)?;
-            at += range.length as usize;
-        }
-        Ok(gatherer.finish())
+        let ranges = self.selection.ranges(self.start, self.length).ok_or(ArrayError::OutOfRange)?;
+        gather(access, self.operation.clone(), ranges, self.memory, division)
     }
+}
+
+/// The requests for these ranges, whose bytes follow each other in `memory`.
+fn gather(
+    access: &ArrayAccess,
+    operation: Operation,
+    ranges: impl Iterator<Item = Range>,
+    memory: Option<Span>,
+    division: Division,
+) -> Result<Vec<ExtentRequests>, ArrayError> {
+    let (mut gatherer, mut at) = (Gatherer::new(&access.placement.router, operation, division), 0);
+    for range in ranges {
+        let part = memory.map(|all| all.part(at, range.length as usize).expect("as long as the ranges"));
+        gatherer.add(range, part).ok_or(ArrayError::OutOfRange)?;
+        at += range.length as usize;
+    }
+    Ok(gatherer.finish())
+}
+
+fn batches_for<'a>(homes: &'a [usize], gathered: &'a ExtentRequests) -> impl Iterator<Item = Batch> + 'a {
+    homes.iter().map(|home| Batch::new(&[*home], gathered.requests.iter().cloned()).in_way(gathered.way))
 }
 
 /// Connections to an array's lenders, opened as needed.
@@ -217,18 +258,75 @@ impl ArrayChannel {
         Ok(compared.into_iter().filter(|(_, of)| differ(&batches[of.clone()])).map(|(stripe, _)| stripe).collect())
     }
 
-    /// Copies get the bytes after the replicas. A copy may then ignore bytes of pages that it has yet to fetch from a replica.
+    /// Writes `from` to these ranges, on every home but the first replica. It is that one which calls this.
+    pub(crate) fn write_to_followers(
+        &mut self,
+        access: &ArrayAccess,
+        ranges: &[Range],
+        from: Span,
+    ) -> Result<(), ArrayError> {
+        let division = self.client(access).division(from.len() as u64);
+        let requests = gather(access, Operation::Write, ranges.iter().copied(), Some(from), division)?;
+        let (mut to_replicas, mut to_copies) = (Vec::new(), Vec::new());
+        for gathered in &requests {
+            let homes = access.placement.router.homes_of(gathered.extent);
+            to_replicas.extend(batches_for(&homes.replicas[1..], gathered));
+            to_copies.extend(batches_for(homes.copies, gathered));
+        }
+        self.send(access, [to_replicas, to_copies], division)
+    }
+
+    /// Without a grant for forwarding, this writes to every home itself, so overlapping writes have no order.
     fn store(&mut self, access: &ArrayAccess, transfer: &Transfer<'_>) -> Result<(), ArrayError> {
         let division = self.client(access).division(transfer.memory.map_or(0, |_| transfer.length));
-        let (mut to_replicas, mut to_copies) = (Vec::new(), Vec::new());
-        for ExtentRequests { extent, way, requests } in transfer.requests(access, division)? {
-            let batch = |home: &usize| Batch::new(&[*home], requests.iter().cloned()).in_way(way);
-            let homes = access.placement.router.homes_of(extent);
-            to_replicas.extend(homes.replicas.iter().map(batch));
-            to_copies.extend(homes.copies.iter().map(batch));
+        let (mut to_replicas, mut to_copies, mut forwarding) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for gathered in &transfer.requests(access, division)? {
+            let homes = access.placement.router.homes_of(gathered.extent);
+            if access.is_forwarded && homes.all.len() > 1 {
+                to_replicas.extend(batches_for(&homes.replicas[..1], gathered));
+                forwarding.insert(homes.replicas[0]);
+            } else {
+                to_replicas.extend(batches_for(homes.replicas, gathered));
+                to_copies.extend(batches_for(homes.copies, gathered));
+            }
         }
+        self.send(access, [to_replicas, to_copies], division)?;
+        if forwarding.is_empty() { Ok(()) } else { self.await_forwarding(access, forwarding) }
+    }
+
+    /// Waits until these first replicas have passed on what they have got so far.
+    fn await_forwarding(&mut self, access: &ArrayAccess, homes: BTreeSet<usize>) -> Result<(), ArrayError> {
+        let question = |home, stripes| Batch::of(home, Request::Message(FORWARDING_TOPIC, vec![(home, stripes)]));
+        let deadline = clock::now() + FORWARDING_MAX;
+        let mut questions: Vec<Batch> = homes.into_iter().map(|home| question(home, Vec::new())).collect();
+        while !questions.is_empty() {
+            self.run(access, &mut questions)?;
+            for asked in std::mem::take(&mut questions) {
+                let (home, answer) = (asked.homes[0], asked.answers().next().flatten().unwrap_or_default());
+                let first = access.lender_name(home);
+                let cause = match Forwarding::decode(answer) {
+                    Ok(Forwarding::Done) => continue,
+                    Ok(Forwarding::Pending(mark)) if clock::now() < deadline => {
+                        questions.push(question(home, Forwarding::stripes_of(mark)));
+                        continue;
+                    }
+                    Ok(Forwarding::Pending(_)) => LenderError::timed_out(first),
+                    Ok(Forwarding::Failed { node, is_timeout, detail }) => {
+                        LenderError::of_follower(&node, is_timeout, detail)
+                    }
+                    Err(_) => LenderError::new(&TransportError::too_short(first.to_string()), first),
+                };
+                return Err(ArrayError::Lender { extent: access.extent_index(home), cause });
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the batches for replicas, and then those for copies. A copy may therefore ignore bytes of pages that it has yet
+    /// to fetch from a replica.
+    fn send(&mut self, access: &ArrayAccess, steps: [Vec<Batch>; 2], division: Division) -> Result<(), ArrayError> {
         let mut should_stop = self.should_stop;
-        for mut batches in [to_replicas, to_copies].into_iter().filter(|batches| !batches.is_empty()) {
+        for mut batches in steps.into_iter().filter(|batches| !batches.is_empty()) {
             let name_of = |batch: &Batch| access.lender_name(batch.homes[0]);
             for batch in &batches {
                 if self.unfenced.contains(name_of(batch)) {

@@ -19,6 +19,7 @@ use weft_sys::parcel::{Parcel, Unpacking};
 use weft_wire::{Code, Range, Refusal, STRIPE_BYTES, Unflushed};
 
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
+use crate::lender::backlog::Backlog;
 use crate::lender::partial_pages::{FILL_BYTES_MAX, PartialPages};
 use crate::lender::undo_log::{Content, UndoLog};
 use crate::lender::undo_log_file::{InheritedFiles, UndoLogFile};
@@ -113,6 +114,10 @@ pub struct Extent {
     /// same number have the same content.
     pub(crate) torn: AtomicU64,
     pub(crate) copying: Copying,
+    pub(crate) backlog: Mutex<Backlog>,
+    /// Set once it has been the first of several replicas. From then on, every write to the array enters the backlog: bytes
+    /// that were read for forwarding before such a write may overwrite it at a follower.
+    pub(crate) has_followers: AtomicBool,
     /// The bytes that were stored so far.
     pub(crate) stored_bytes: AtomicU64,
     /// The bytes that peers have asked to read or write so far.
@@ -162,6 +167,8 @@ impl Extent {
             undo_log_file,
             torn: AtomicU64::new(0),
             copying: Copying::default(),
+            backlog: Mutex::default(),
+            has_followers: AtomicBool::new(false),
             stored_bytes: AtomicU64::new(0),
             requested_bytes: AtomicU64::new(0),
         }

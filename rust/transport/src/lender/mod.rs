@@ -5,6 +5,8 @@
 //! machine's programs need the memory.
 
 pub(crate) mod attachment_generation;
+pub(crate) mod backlog;
+pub(crate) mod backlog_queue;
 mod detached_readers;
 pub(crate) mod disk_watch;
 pub(crate) mod extent;

@@ -17,6 +17,7 @@ use weft_wire::{Code, Refusal};
 
 use crate::Caches;
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
+use crate::lender::backlog_queue::Backlogs;
 use crate::lender::disk_watch::{DiskTrouble, DiskWatch};
 use crate::lender::extent::{Extent, Memory, Pages, written_bytes};
 use crate::lender::revocation::{Bypass, Bypasses};
@@ -53,6 +54,7 @@ pub struct Store {
     bypasses: Arc<Bypasses>,
     undo_log_file: Arc<UndoLogFile>,
     caches: Arc<Caches>,
+    pub(crate) backlogs: Arc<Backlogs>,
     /// The disk to which extents go; without one, they stay in memory. Without a spiller, they are files from the start.
     disk: RwLock<Option<Arc<DiskWatch>>>,
     spiller: RwLock<Option<Spiller>>,
@@ -144,6 +146,11 @@ impl Store {
             disk.note(&io::Error::other("the disk has failed to write"));
         }
         lost
+    }
+
+    /// Extents with writes that their other replicas do not have yet.
+    pub fn with_backlog(&self) -> Vec<(String, u32)> {
+        self.extents_with(|extent| !extent.backlog.lock_unpoisoned().is_empty())
     }
 
     /// For each region, the bytes that peers have asked to read or write in the extents that are held now.

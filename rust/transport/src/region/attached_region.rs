@@ -1,6 +1,7 @@
 //! The source of a region's pages: it connects to their lenders, and follows changes of the region's layout.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -116,6 +117,11 @@ impl RegionSource {
         Ok(is_torn(&mut RegionClient::new(&placement.homes), placement.router.readable(), deadline)?)
     }
 
+    /// Has the next flush reach every extent, so that none of them counts as torn afterwards.
+    pub fn commit_everywhere(&self) {
+        self.placements.commits_everywhere.store(true, Ordering::Release);
+    }
+
     /// Sets a renewed grant; channels present it when a lender asks for it.
     pub fn renew(&self, grant: &Arc<[u8]>) {
         self.placements.current().homes.renew(grant);
@@ -170,13 +176,24 @@ pub(crate) fn place(
     options: &ConnectOptions,
     heat: &Arc<[ExtentHeat]>,
 ) -> Placement {
+    place_from(0, spec, identity, options, heat)
+}
+
+/// The same for a part of a layout, whose extents have the indices from `first_index` on.
+pub(crate) fn place_from(
+    first_index: u32,
+    spec: RegionSpec,
+    identity: &Arc<Identity>,
+    options: &ConnectOptions,
+    heat: &Arc<[ExtentHeat]>,
+) -> Placement {
     let everyone = |extent: &ExtentLenders| extent.replicas.iter().chain(&extent.copies).cloned().collect::<Vec<_>>();
     let mut lenders: Vec<Arc<str>> =
         spec.extents.iter().flat_map(everyone).map(|(lender, _)| Arc::from(lender.as_str())).collect();
     lenders.sort();
     lenders.dedup();
     let (mut extents, mut homes) = (Vec::new(), Vec::with_capacity(spec.extents.len()));
-    for (extent, index) in spec.extents.iter().zip(0u32..) {
+    for (extent, index) in spec.extents.iter().zip(first_index..) {
         let first = extents.len();
         extents.extend(everyone(extent).into_iter().map(|(lender, incarnation)| ExtentHome {
             lender: lenders.binary_search(&Arc::from(lender.as_str())).expect("every extent's lender is in the list"),

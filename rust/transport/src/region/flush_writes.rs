@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use weft_page_io::FetchError;
@@ -91,7 +92,12 @@ impl PageSink for RegionSink {
     }
 
     fn commit(&mut self, deadline: Instant) -> Result<(), Vec<FetchError>> {
-        let _in_use = self.enter();
+        let in_use = self.enter();
+        if self.placements.commits_everywhere.load(Ordering::Acquire) {
+            let replicas = in_use.0.router.readable().flatten().copied();
+            self.unflushed.begin(&mut self.client, replicas, halfway(deadline)).map_err(converted)?;
+            self.placements.commits_everywhere.store(false, Ordering::Release);
+        }
         self.unflushed.commit(&mut self.client, deadline).map_err(converted)
     }
 

@@ -3,6 +3,7 @@
 use std::io;
 
 use weft_page_io::FetchError;
+use weft_wire::Refusal;
 
 use crate::TransportError;
 use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};
@@ -38,6 +39,16 @@ impl LenderError {
             is_outage: matches!(error, TransportError::TimedOut { .. }) || cause.is_some_and(has_no_path),
             errno: cause.and_then(io::Error::raw_os_error),
         }
+    }
+
+    pub(crate) fn refused(node: &str, refusal: Refusal) -> Self {
+        Self::new(&TransportError::refused(node, refusal), node)
+    }
+
+    /// What the first replica of an extent has reported of another.
+    pub(crate) fn of_follower(node: &str, is_timeout: bool, detail: String) -> Self {
+        let timed_out = Self { detail, ..Self::timed_out(node) };
+        if is_timeout { timed_out } else { Self { code: UNREACHABLE, is_outage: false, ..timed_out } }
     }
 
     pub(crate) fn timed_out(node: &str) -> Self {

@@ -194,12 +194,19 @@ pub(crate) struct Placements {
     earlier: RwLock<Vec<Arc<Placement>>>,
     /// Whether an extent ever had several homes, so that the coordinator replaces lenders that end.
     pub is_replicated: AtomicBool,
+    /// Whether the next flush is to end at every replica, also where it has written nothing.
+    pub commits_everywhere: AtomicBool,
 }
 
 impl Placements {
     pub fn new(first: Placement) -> Self {
         let is_replicated = AtomicBool::new(first.router.is_replicated());
-        Self { current: RwLock::new(Arc::new(first)), earlier: RwLock::default(), is_replicated }
+        Self {
+            current: RwLock::new(Arc::new(first)),
+            earlier: RwLock::default(),
+            is_replicated,
+            commits_everywhere: AtomicBool::new(false),
+        }
     }
 
     pub fn current(&self) -> Arc<Placement> {

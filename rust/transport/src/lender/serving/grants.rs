@@ -4,13 +4,15 @@
 //! so they are answered here too.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use weft_wire::{
-    CACHES_GRANTED, Code, Grant, GrantError, Mode, Refusal, Rights, Unflushed, UnflushedExtents, decode_opening,
+    CACHES_GRANTED, Code, Forwarding, Grant, GrantError, Mode, Refusal, Rights, Unflushed, UnflushedExtents,
+    decode_opening,
 };
 
 use super::server_state::Shared;
-use crate::{Extent, WriterAnswer};
+use crate::{Extent, Ticket, WriterAnswer};
 
 /// A grant that was presented and accepted.
 pub struct Granted {
@@ -20,6 +22,8 @@ pub struct Granted {
     pub generation: u64,
     /// What it allows.
     pub rights: Rights,
+    /// Whether it is for indexing an array.
+    pub is_shared: bool,
     /// When it expires, in milliseconds of the Unix clock.
     pub expires_at_ms: u64,
     /// The writer that presented it, and the number of that writer's connection.
@@ -44,6 +48,7 @@ impl Shared {
             extent,
             generation: grant.generation,
             rights: grant.rights,
+            is_shared: grant.mode == Mode::Shared,
             expires_at_ms: grant.expires_at_ms,
             writer: (writer, epoch),
         })
@@ -94,6 +99,12 @@ impl Shared {
             return Err(Refusal::new(Code::Busy, "requests of an older generation are still in flight; open again"));
         }
         drop(extent.gate.enter(grant.generation)?);
+        // Attachments learn of this from the coordinator. An array's grant is given out without waiting for lenders.
+        if grant.mode == Mode::Shared && extent.torn.load(Ordering::Acquire) != 0 {
+            let detail = "a program that had the array mapped ended during a flush, so it mixes old and new pages; \
+                          delete it, or repair it under `region.attach(\"exclusive\", salvage=True)` and call flush()";
+            return Err(Refusal::new(Code::FlushInterrupted, detail));
+        }
         Ok((grant, extent))
     }
 
@@ -112,6 +123,17 @@ impl Shared {
                 extent.answer_writer(request, grant.generation, stripes).map(WriterAnswer::byte)
             })
             .collect()
+    }
+
+    /// Whether the writes that a question of [`weft_wire::FORWARDING_TOPIC`] is about are forwarded. If not, the ticket is
+    /// answered later.
+    pub fn is_forwarded(&self, payload: &[u8], ticket: Ticket) -> Result<bool, Refusal> {
+        let about = UnflushedExtents::decode(payload)?;
+        let [(index, stripes)] = &about.extents[..] else {
+            return Err(Refusal::new(Code::TooLarge, "a question about forwarded writes names one extent"));
+        };
+        let (_, extent) = self.extent_of(u64::from(*index), about.incarnation, about.grant)?;
+        Ok(self.store.backlogs.is_forwarded(&extent, Forwarding::mark_of(stripes), ticket))
     }
 
     /// Answers a request for the digest of a stripe; see [`weft_wire::STRIPE_DIGEST_TOPIC`].

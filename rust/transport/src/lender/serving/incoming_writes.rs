@@ -11,6 +11,7 @@
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
@@ -20,6 +21,7 @@ use weft_wire::{Code, Range, Refusal};
 
 use crate::Extent;
 use crate::lender::attachment_generation::Pass;
+use crate::lender::backlog_queue::Backlogs;
 
 /// Most bytes of one receive, because other connections of the loop wait meanwhile.
 const LANDING_BYTES_MAX: usize = 1 << 20;
@@ -43,6 +45,19 @@ pub struct Target {
     pub ranges: Vec<Range>,
     /// The writer, and the number of its connection.
     pub writer: (u64, u64),
+    /// Set for a write to an array.
+    pub(crate) backlogs: Option<Arc<Backlogs>>,
+}
+
+impl Target {
+    /// Call it inside the gate, so that a backlog is final once its generation is fenced.
+    fn note_stored(&self, range: Range) {
+        if let Some(backlogs) = &self.backlogs
+            && self.extent.has_followers.load(Ordering::SeqCst)
+        {
+            backlogs.add(&self.extent, range, self.generation);
+        }
+    }
 }
 
 /// The payload of a write, being received.
@@ -166,8 +181,10 @@ impl Landing {
         self.target.extent.mark_written(landing);
         let span = self.target.extent.part(landing).expect("the ranges were checked before the write was accepted");
         extent.back(landing);
-        let got = extent.change(landing, || socket::receive(stream, &[span], Wait::No))?;
+        let got = extent.change(landing, || socket::receive(stream, &[span], Wait::No));
+        self.target.note_stored(landing);
         drop((storing, pass));
+        let got = got?;
         if got < span.len() {
             // The memory of another program, of which a page cannot be provided. The rest of the write has no place.
             return Err(io::Error::other(format!("only {got} of {} bytes could be stored", span.len())));
@@ -221,6 +238,7 @@ impl Landing {
         let pass = self.enter(&self.target.extent)?;
         let stored = self.target.extent.store(self.current().offset, unit);
         stored.map_err(|error| Refusal::new(Code::ExtentLost, format!("its memory cannot be written: {error}")))?;
+        self.target.note_stored(Range { length: unit.len() as u64, ..self.current() });
         drop(pass);
         self.advance(unit.len() as u64);
         Ok(())

@@ -10,6 +10,7 @@ mod connection;
 mod counters;
 mod deadlines;
 mod event_loop;
+mod forwarding;
 mod gpu_payload;
 mod grants;
 mod inbox;

@@ -3,14 +3,15 @@
 //! A [`Session`] holds what one connection has proved and opened. A frame is checked by its header and ranges before
 //! its payload is received, so that bytes that will be refused are never stored.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use weft_sys::memory::Spans;
 use weft_wire::{
     CACHE_GRANT_TOPIC, CacheOperation, ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS,
-    FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_ENCRYPTION, FEATURE_FILL, Flags, Header, Hello, Kind, PAGE_BYTES,
-    PLUGIN_TOPIC, RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC,
-    ServerHello, UNENCRYPTED_PEERS_TOPIC, Unflushed,
+    FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_ENCRYPTION, FEATURE_FILL, FORWARDING_TOPIC, Flags, Forwarding, Header,
+    Hello, Kind, PAGE_BYTES, PLUGIN_TOPIC, RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES,
+    STRIPE_DIGEST_TOPIC, ServerHello, UNENCRYPTED_PEERS_TOPIC, Unflushed,
 };
 
 use super::Counters;
@@ -39,6 +40,7 @@ struct Handle {
     index: u32,
     generation: u64,
     rights: Rights,
+    is_shared: bool,
     expires_at_ms: u64,
     writer: u64,
     epoch: u64,
@@ -251,6 +253,7 @@ impl Session {
             index: granted.extent.index,
             generation: granted.generation,
             rights: granted.rights,
+            is_shared: granted.is_shared,
             expires_at_ms: granted.expires_at_ms,
             writer: granted.writer.0,
             epoch: granted.writer.1,
@@ -288,6 +291,11 @@ impl Session {
         }
         if header.tag == STRIPE_DIGEST_TOPIC {
             return Ok(Answer::reply(header.request, shared.answer_digest(&payload)?));
+        }
+        if header.tag == FORWARDING_TOPIC {
+            let ticket = Ticket { event_loop: self.event_loop, connection: self.connection, request: header.request };
+            let is_done = shared.is_forwarded(&payload, ticket)?;
+            return Ok(if is_done { Answer::reply(header.request, Forwarding::Done.encode()) } else { Answer::Later });
         }
         if header.tag == PLUGIN_TOPIC {
             return self.pass_to_side_channel(shared, header.request, &payload);
@@ -442,7 +450,11 @@ impl Session {
         }
         let writer = (handle.writer, handle.epoch);
         extent.check_writer(writer.0, writer.1)?;
-        Ok(Target { extent, generation: handle.generation, ranges, writer })
+        if handle.rights.is_forwarded() {
+            extent.has_followers.store(true, Ordering::SeqCst);
+        }
+        let backlogs = handle.is_shared.then(|| Arc::clone(&shared.store.backlogs));
+        Ok(Target { extent, generation: handle.generation, ranges, writer, backlogs })
     }
 }
 
