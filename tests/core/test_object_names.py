@@ -5,8 +5,8 @@ import pytest
 from harness.core import CoreHarness, replay
 from weft.core.object_names import existing_name
 from weft.core.state import state_digest
-from weft.model.commands import NameObject, RegisterObject
-from weft.model.errors import ObjectNotFound
+from weft.model.commands import DeleteObject, NameObject, RegisterObject
+from weft.model.errors import ObjectNotFound, ObjectReplaced
 from weft.model.events import ObjectDeleted, ObjectNamed
 from weft.model.object import ObjectHash
 from weft.model.object_name import FileAttributes, ObjectName
@@ -30,6 +30,23 @@ def test_attributes_stay_when_the_same_object_is_named_again() -> None:
     assert core.execute(NameObject(name=NAME, object_hash=ONE)) == ()
     assert existing_name(core.state, NAME).attributes == ATTRIBUTES
     assert state_digest(replay(core.log)) == state_digest(core.state)
+
+
+@pytest.mark.parametrize("wrong", [OTHER, None])
+def test_name_changes_only_from_the_expected_object(wrong: ObjectHash | None) -> None:
+    core = build_core()
+    for object_hash in (ONE, OTHER):
+        with pytest.raises(ObjectReplaced):
+            core.execute(NameObject(name=NAME, object_hash=object_hash, expected=wrong))
+    core.execute(NameObject(name=NAME, object_hash=OTHER, expected=ONE))
+    assert existing_name(core.state, NAME).object_hash == OTHER
+
+
+def test_name_of_a_deleted_object_counts_as_free() -> None:
+    core = build_core()
+    core.execute(DeleteObject(object_hash=ONE))
+    core.execute(NameObject(name=NAME, object_hash=OTHER, expected=None))
+    assert existing_name(core.state, NAME).object_hash == OTHER
 
 
 def test_attributes_of_a_replaced_object_are_refused() -> None:

@@ -19,7 +19,8 @@ class NameBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """A name for an object that is registered.
 
     `attributes` are those of a file in a mounted folder. `with_replaced` deletes the object that had the name before,
-    unless it has another name. With `only_attributes`, the name must already refer to the object.
+    unless it has another name. With `only_attributes`, the name must already refer to the object. With
+    `expected`, the name must refer to the object with that hash, or to none if it is null.
     """
 
     name: ObjectNameText
@@ -27,6 +28,7 @@ class NameBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     attributes: FileAttributes | None = None
     with_replaced: bool = False
     only_attributes: bool = False
+    expected: ObjectHashText | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class NameInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -71,9 +73,10 @@ class NameRemoved(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UnnameQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Whether to delete the object too, unless it has another name."""
+    """Whether to delete the object too, unless it has another name. With `expected`, the name must have that hash."""
 
     with_object: bool = False
+    expected: ObjectHashText | None = None
 
 
 NAMES: Final[tuple[Route, ...]] = (
@@ -84,7 +87,7 @@ NAMES: Final[tuple[Route, ...]] = (
         summary="Assign a name to an object, replacing any previous assignment.",
         body=NameBody,
         reply=NameInfo,
-        errors=(errors.ObjectNotFound, *WRITE_ERRORS),
+        errors=(errors.ObjectNotFound, errors.ObjectReplaced, *WRITE_ERRORS),
     ),
     Route(
         operation="list_names",
@@ -110,7 +113,7 @@ NAMES: Final[tuple[Route, ...]] = (
         summary="Remove a name.",
         query=UnnameQuery,
         reply=NameRemoved,
-        errors=(errors.ObjectNotFound, *WRITE_ERRORS),
+        errors=(errors.ObjectNotFound, errors.ObjectReplaced, *WRITE_ERRORS),
         any_key=True,
     ),
 )

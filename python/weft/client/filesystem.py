@@ -12,15 +12,18 @@ begin anew over its old work. Here only a coordinator's answer can mean absence;
 """
 
 import contextlib
+import dis
+import hashlib
 import io
 import os
 import shutil
 import sys
-import warnings
+import traceback
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextvars import ContextVar
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,15 +34,17 @@ from fsspec.utils import isfilelike
 
 from weft.api.names import NameInfo
 from weft.client.cluster import Cluster, connect
+from weft.client.objects.new_versions import NewVersions, remove_moved
 from weft.client.objects.temporary_files import ScratchFile
-from weft.model.errors import InvalidField, ObjectNotFound
+from weft.model.errors import InvalidField, ObjectNotFound, ObjectReplaced
 from weft.model.object_name import parse_object_name
 
 _NEW_FOLDERS_MAX = 1_024
 """Folders from `mkdir` that are remembered, so that they can be listed while they are empty."""
+_HASHED_BYTES = 1 << 20
 
-_copied: ContextVar[list[tuple[str, str]] | None] = ContextVar("copied", default=None)
-"""The sources and targets of the copies that a `mv` makes."""
+_copied: ContextVar[list[tuple[str, str, str]] | None] = ContextVar("copied", default=None)
+"""The sources, targets and hashes of the copies that a `mv` makes."""
 
 
 class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no types.
@@ -198,7 +203,7 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         found = self._file_info(source)
         self._cluster.ask(self._cluster.coordinator.name_object(target, found["hash"]))
         if (copied := _copied.get()) is not None:
-            copied.append((source, target))
+            copied.append((source, target, found["hash"]))
 
     def copy(self, path1: Any, path2: Any, recursive: bool = False, **options: Any) -> None:
         """Copy files. A name such as `a[1].csv` that exists stands for itself alone, also in `get` and `put`."""
@@ -224,14 +229,19 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         fsspec's own `mv` copies, then removes whatever the first path leads to by then: also files that came meanwhile,
         and the only copy, if both paths lead to the same place.
         """
-        copied: list[tuple[str, str]] = []
+        copied: list[tuple[str, str, str]] = []
         before = _copied.set(copied)
         try:
             self.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error="raise", **options)
         finally:
             _copied.reset(before)
-        for name in sorted({source for source, _ in copied} - {target for _, target in copied}):
-            self.rm_file(name)
+        targets = {target for _, target, _ in copied}
+        moves = {source: (target, copied_hash) for source, target, copied_hash in copied if source not in targets}
+        for source, (target, copied_hash) in sorted(moves.items()):
+            remove_moved(self._cluster, source, copied_hash, partial(self._name, target))
+
+    def _name(self, name: str, version: NameInfo) -> None:
+        self._cluster.ask(self._cluster.coordinator.name_object(name, version.hash))
 
     def expand_path(
         self,
@@ -260,9 +270,9 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
             parse_object_name(path)  # Before anything is written; errors of `close` are often ignored.
             if mode == "xb" and self.exists(path):
                 raise FileExistsError(path)
-            file = _NewObject(self._cluster, path, is_stored_when_closed=autocommit)
+            file = _NewObject(self._cluster, path, mode, is_stored_when_closed=autocommit)
             if mode == "ab":
-                file.copy_earlier_content(self.isfile)
+                file.copy_earlier_content(self)
             return file
         raise NotImplementedError(f"objects are read (rb), written (wb) or appended to (ab), not opened with {mode!r}")
 
@@ -309,16 +319,19 @@ class _NewObject(io.BufferedRandom):
     In a transaction of fsspec, it is stored by `commit` instead, when the whole transaction has succeeded.
 
     After an exception in `with fsspec.open(...)`, fsspec calls only `close`, and so does a text file around this one.
-    Therefore `close` looks for an exception that is being handled and was not when the file was opened. This includes
-    an `except` block that closes a file from outside the block; a warning says that the file was not stored.
+    Therefore `close` looks for a `with` statement that an exception is leaving, and notes on that exception that the
+    file was not stored. A file that is closed in an `except` or `finally` block is stored, as a local one is.
     """
 
-    def __init__(self, cluster: Cluster, name: str, *, is_stored_when_closed: bool = True) -> None:
+    def __init__(self, cluster: Cluster, name: str, mode: str, *, is_stored_when_closed: bool = True) -> None:
         # The temporary file is removed when this is collected.
         self._file = ScratchFile()
         super().__init__(self._file)
         self._cluster = cluster
         self._name = name
+        self._mode = mode
+        self._earlier_hash: str | None = None
+        self._earlier_bytes = 0
         self._failed = False
         self._is_stored_when_closed = is_stored_when_closed
         self._waiting: int | None = None
@@ -326,15 +339,19 @@ class _NewObject(io.BufferedRandom):
         self._handled_before = sys.exception()
 
     def __exit__(self, kind: Any, error: Any, trace: Any) -> None:
-        self._failed = kind is not None
+        if error is not None:
+            self._fail(error)
         super().__exit__(kind, error, trace)
 
-    def copy_earlier_content(self, exists: Callable[[str], bool]) -> None:
+    def copy_earlier_content(self, filesystem: WeftFileSystem) -> None:
         """Start with what the name has now, in order to append to it. If that fails, nothing is stored."""
         self._failed = True
-        if exists(self._name):
+        if filesystem.isfile(self._name):
             with self._cluster.open(self._name) as earlier:
                 shutil.copyfileobj(earlier, self)
+            self.flush()
+            self._earlier_bytes = self.tell()
+            self._earlier_hash = _hash_of_start(self.fileno(), self._earlier_bytes)
         self._failed = False
 
     def close(self) -> None:
@@ -351,11 +368,10 @@ class _NewObject(io.BufferedRandom):
             if not self._is_stored_when_closed:
                 self._waiting = os.dup(self.fileno())
                 return
-            if error is None or error is before:
+            if error is not None and error is not before and _is_leaving_with_statement(error):
+                self._fail(error)
+            else:
                 self._store(self.fileno())
-                return
-            why = f"weft://{self._name} was not stored, because it was closed while {type(error).__name__} was handled"
-            warnings.warn(why, RuntimeWarning, stacklevel=2)
         finally:
             super().close()
 
@@ -373,8 +389,39 @@ class _NewObject(io.BufferedRandom):
             os.close(self._waiting)
             self._waiting = None
 
+    def _fail(self, error: BaseException) -> None:
+        if not (self._failed or self.closed):
+            error.add_note(f"weft://{self._name} was not stored; to keep what was written, close it in an except block")
+        self._failed = True
+
     def _store(self, descriptor: int) -> None:
-        self._cluster.put(f"/proc/self/fd/{descriptor}", name=self._name)
+        versions = NewVersions(self._cluster, self._name)
+        if self._mode == "wb":
+            versions.store(descriptor)
+            return
+        try:
+            versions.store(descriptor, self._earlier_hash)
+        except ObjectReplaced as error:
+            if self._mode == "xb":
+                raise FileExistsError(self._name) from error
+            # A program that has gone back and changed the earlier bytes has done more than append.
+            if self._earlier_hash not in (None, _hash_of_start(descriptor, self._earlier_bytes)):
+                raise
+            versions.append(descriptor, self._earlier_bytes)
+
+
+def _hash_of_start(descriptor: int, size_bytes: int) -> str:
+    """The hash that the first bytes of a file have as an object."""
+    digest = hashlib.sha256()
+    for offset in range(0, size_bytes, _HASHED_BYTES):
+        digest.update(os.pread(descriptor, min(_HASHED_BYTES, size_bytes - offset), offset))
+    return digest.hexdigest()
+
+
+def _is_leaving_with_statement(error: BaseException) -> bool:
+    """Whether a frame that the exception has reached is calling an `__exit__` for it."""
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    return any(dis.opname[frame.f_code.co_code[frame.f_lasti]] == "WITH_EXCEPT_START" for frame in frames)
 
 
 def _below(folder: str, name: str) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from types import NoneType
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from weft.api.arrays import ArrayGrant, ArrayGrantBody, PublishBody
@@ -443,10 +444,12 @@ class CoordinatorApi:
         attributes: FileAttributes | None = None,
         with_replaced: bool = False,
         only_attributes: bool = False,
+        expected: str | UnsetType | None = UNSET,
     ) -> Flow[NameInfo]:
         """Name an object; `with_replaced`, delete the one that had the name, unless it has another.
 
-        With `only_attributes`, the name must lead to the object already. Raises ObjectNotFound.
+        With `only_attributes`, the name must lead to the object already. With `expected`, it must lead to that object,
+        or to none. Raises ObjectNotFound or ObjectReplaced.
         """
         body = NameBody(
             name=name,
@@ -454,14 +457,19 @@ class CoordinatorApi:
             attributes=attributes,
             with_replaced=with_replaced,
             only_attributes=only_attributes,
+            expected=expected,
         )
         return self._ask("name_object", NameInfo, patience_s, body=body)
 
     def unname_object(
-        self, name: str, *, with_object: bool = False, patience_s: float | None = None
+        self, name: str, *, with_object: bool = False, expected: str | None = None, patience_s: float | None = None
     ) -> Flow[NameRemoved]:
-        """Remove a name; `with_object`, its object too, unless that has another name. Raises ObjectNotFound."""
-        return self._ask("unname_object", NameRemoved, patience_s, name, query={"with_object": int(with_object)})
+        """Remove a name; `with_object`, its object too, unless that has another name.
+
+        With `expected`, the name must lead to that object. Raises ObjectNotFound or ObjectReplaced.
+        """
+        query = {"with_object": int(with_object)} | ({} if expected is None else {"expected": expected})
+        return self._ask("unname_object", NameRemoved, patience_s, name, query=query)
 
     def named(self, name: str, patience_s: float | None = None) -> Flow[NameInfo]:
         """The object that a name leads to. Raises ObjectNotFound."""

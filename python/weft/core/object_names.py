@@ -7,11 +7,13 @@ A name may outlive its object, if that is deleted by its hash. It then leads to 
 are put again or the name is given to another object.
 """
 
+from msgspec import UNSET
+
 from weft.core.decision_context import DecisionContext
 from weft.core.object import existing_object
 from weft.core.state import Draft, View
 from weft.model.commands import NameObject, UnnameObject
-from weft.model.errors import ObjectNotFound
+from weft.model.errors import ObjectNotFound, ObjectReplaced
 from weft.model.events import Event, ObjectDeleted, ObjectNamed, ObjectUnnamed
 from weft.model.object import ObjectHash
 from weft.model.object_name import NamedObject, ObjectName
@@ -26,8 +28,14 @@ def existing_name(view: View, name: ObjectName) -> NamedObject:
 
 
 def decide_name_object(view: View, command: NameObject, context: DecisionContext) -> tuple[Event, ...]:
-    """Name an object. Raises `ObjectNotFound`."""
+    """Name an object. Raises `ObjectNotFound` or `ObjectReplaced`."""
     existing_object(view, command.object_hash)
+    if command.expected is not UNSET and command.expected != _readable_object(view, command.name):
+        raise ObjectReplaced(
+            f"another program has changed {command.name!r} since it was read, so this version was not stored; open it "
+            "again, and repeat the change",
+            name=command.name,
+        )
     found = view.names.get(command.name)
     is_same_object = found is not None and found.object_hash == command.object_hash
     if command.only_attributes and not is_same_object:
@@ -43,10 +51,22 @@ def decide_name_object(view: View, command: NameObject, context: DecisionContext
 
 
 def decide_unname_object(view: View, command: UnnameObject, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
-    """Remove a name, and with it its object if that was its last name. Raises `ObjectNotFound`."""
+    """Remove a name, and with it its object if that was its last name. Raises `ObjectNotFound` or `ObjectReplaced`."""
     found = existing_name(view, command.name)
+    if command.expected not in (UNSET, found.object_hash):
+        raise ObjectReplaced(
+            f"another program has changed {command.name!r} since it was read, so it was not removed; try again",
+            name=command.name,
+        )
     deleted = _end_of_unnamed(view, found.object_hash) if command.with_object else ()
     return (ObjectUnnamed(name=found.name), *deleted)
+
+
+def _readable_object(view: View, name: ObjectName) -> ObjectHash | None:
+    """The object of a name, unless that was deleted by its hash."""
+    found = view.names.get(name)
+    stored = None if found is None else view.objects.get(found.object_hash)
+    return None if found is None or stored is None or stored.deleting else found.object_hash
 
 
 def _end_of_unnamed(view: View, object_hash: ObjectHash) -> tuple[ObjectDeleted, ...]:
@@ -56,13 +76,17 @@ def _end_of_unnamed(view: View, object_hash: ObjectHash) -> tuple[ObjectDeleted,
     return (ObjectDeleted(object_hash=object_hash),) if is_last and stored is not None and not stored.deleting else ()
 
 
+def named_by(event: ObjectNamed) -> NamedObject:
+    """The name as an event sets it."""
+    return NamedObject(
+        name=event.name, object_hash=event.object_hash, named_at_ms=event.at_ms, attributes=event.attributes
+    )
+
+
 def apply_object_named(draft: Draft, event: ObjectNamed) -> None:
     """Set the name."""
     _forget(draft, event.name)
-    named = NamedObject(
-        name=event.name, object_hash=event.object_hash, named_at_ms=event.at_ms, attributes=event.attributes
-    )
-    draft.names.put(event.name, named)
+    draft.names.put(event.name, named_by(event))
     draft.name_counts.put(event.object_hash, (draft.name_counts.get(event.object_hash) or 0) + 1)
 
 

@@ -332,7 +332,7 @@ class NameObject(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     Without `attributes`, a name that already leads to the object keeps those it has. `with_replaced` also deletes the
     object that had the name before, unless it has another name. With `only_attributes`, the name must lead to the
-    object already.
+    object already. With `expected`, the name must lead to that object, or to none if it is None.
     """
 
     name: ObjectName
@@ -340,13 +340,18 @@ class NameObject(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     attributes: FileAttributes | None = None
     with_replaced: bool = False
     only_attributes: bool = False
+    expected: ObjectHash | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class UnnameObject(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Remove a name. `with_object` also deletes the object, unless it has another name."""
+    """Remove a name. `with_object` also deletes the object, unless it has another name.
+
+    With `expected`, the name must lead to that object.
+    """
 
     name: ObjectName
     with_object: bool = False
+    expected: ObjectHash | msgspec.UnsetType = msgspec.UNSET
 
 
 class DefineCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -270,14 +270,14 @@ impl Filesystem for Shown {
         offset: u64,
         data: &[u8],
         _write_flags: WriteFlags,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let size = u32::try_from(data.len()).expect("a request is smaller");
         let done: Written = Box::new(move |written| answer!(reply, written, _done => reply.written(size)));
         match self.file(handle) {
-            Ok(file) => file.write(offset, data, done),
+            Ok(file) => file.write(offset, data, flags.0 & libc::O_APPEND != 0, done),
             Err(error) => done(Err(error)),
         }
     }

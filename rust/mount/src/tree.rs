@@ -120,7 +120,9 @@ pub trait OpenFile: Send + Sync {
     fn read(&self, offset: u64, size: usize, done: Delivered);
 
     /// Writes all of `data`. May return before that is done.
-    fn write(&self, offset: u64, data: &[u8], done: Written);
+    ///
+    /// With `appends`, the program opened the file with `O_APPEND`, and `offset` is the end as the kernel knows it.
+    fn write(&self, offset: u64, data: &[u8], appends: bool, done: Written);
 
     /// Makes the file longer or shorter.
     fn set_size(&self, size: u64) -> io::Result<()>;

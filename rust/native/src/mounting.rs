@@ -226,10 +226,12 @@ impl OpenFile for PythonFile {
         }
     }
 
-    fn write(&self, offset: u64, data: &[u8], done: Written) {
+    fn write(&self, offset: u64, data: &[u8], appends: bool, done: Written) {
         match &self.region {
             Some(region) => region.write(offset, data, done),
-            None => done(call(|py| self.file.call_method1(py, "write", (offset, PyBytes::new(py, data))).map(drop))),
+            None => done(call(|py| {
+                self.file.call_method1(py, "write", (offset, PyBytes::new(py, data), appends)).map(drop)
+            })),
         }
     }
 

@@ -1,5 +1,6 @@
 """Regions and objects are files in a mounted folder, for any program."""
 
+import errno
 import mmap
 import os
 import shutil
@@ -8,6 +9,7 @@ import subprocess
 import tempfile
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
@@ -254,6 +256,49 @@ def test_reader_sees_lines_that_are_appended(nodes: ObjectCluster, folder: Path)
             assert reader.read() == line
     assert nodes.cluster.get("app.log") == b"1\n2\n3\n"
     log.unlink()
+
+
+def test_appends_of_two_machines_are_all_kept(nodes: ObjectCluster, folder: Path, other: Path) -> None:
+    def append(number: int, log: Path) -> None:
+        for line in range(10):
+            with log.open("a") as writer:
+                writer.write(f"{number} {line}\n")
+
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(append, (0, 1), (folder / "objects/both.log", other / "both.log")))
+    expected = [f"{number} {line}" for number in (0, 1) for line in range(10)]
+    assert sorted(nodes.cluster.get("both.log").decode().splitlines()) == expected
+    (other / "both.log").unlink()
+
+
+def test_file_that_stays_open_appends_each_line_once(nodes: ObjectCluster, folder: Path, other: Path) -> None:
+    with (log := folder / "objects/open.log").open("ab", 0) as here, (other / "open.log").open("ab", 0) as there:
+        for number, writer in enumerate([here, there, here, here, there]):
+            writer.write(b"%d" % number)
+            os.fsync(writer.fileno())
+    assert nodes.cluster.get("open.log") == b"01234"
+    wait_until(lambda: log.read_bytes() == (other / "open.log").read_bytes() == b"01234")
+    log.unlink()
+
+
+def test_change_in_place_fails_if_another_machine_was_first(nodes: ObjectCluster, folder: Path, other: Path) -> None:
+    (other / "edited").write_bytes(b"first")
+    edited = (folder / "objects/edited").open("r+b", 0)
+    edited.write(b"F")
+    (other / "edited").write_bytes(b"second")
+    with pytest.raises(OSError, match=os.strerror(errno.ESTALE)):
+        edited.close()
+    assert nodes.cluster.get("edited") == b"second"
+    (other / "edited").unlink()
+
+
+def test_appended_file_that_is_renamed_while_open_replaces_its_target(nodes: ObjectCluster, folder: Path) -> None:
+    (target := folder / "objects/target").write_bytes(b"old")
+    with (draft := folder / "objects/draft").open("ab", 0) as writer:
+        writer.write(b"new")
+        draft.rename(target)
+    assert nodes.cluster.get("target") == b"new"
+    target.unlink()
 
 
 def test_times_permissions_and_links_are_kept(folder: Path, other: Path, tmp_path: Path) -> None:

@@ -1,5 +1,7 @@
 """Named objects: from the command line, from programs, and as a file system."""
 
+import contextlib
+import hashlib
 import json
 import os
 import subprocess
@@ -15,7 +17,7 @@ import weft
 from tests.process.object_cluster import DEADLINE_S, ObjectCluster, object_cluster, sha256_of
 from tests.process.objects.test_objects import content_of
 from weft.client.filesystem import WeftFileSystem
-from weft.model.errors import BadArgument, InvalidField, ObjectNotFound, ObjectUnavailable
+from weft.model.errors import BadArgument, InvalidField, ObjectNotFound, ObjectReplaced, ObjectUnavailable
 from weft.model.object import CHUNK_BYTES
 
 pytestmark = pytest.mark.process
@@ -120,12 +122,65 @@ def test_failed_write_keeps_earlier_object(one_node: ObjectCluster, mode: str) -
             opened.write(half)
             raise LookupError
 
-    with pytest.warns(RuntimeWarning, match="weft://kept was not stored"), pytest.raises(LookupError):
-        write(fsspec.open("weft://kept", mode))
-    if mode == "w":
-        with pytest.warns(RuntimeWarning, match="weft://kept was not stored"), pytest.raises(LookupError):
-            write(fsspec.filesystem("weft").open("kept", mode))
+    for file in (fsspec.open("weft://kept", mode), fsspec.filesystem("weft").open("kept", mode)):
+        with pytest.raises(LookupError, match="weft://kept was not stored"):
+            write(file)
     assert one_node.cluster.get("kept") == b"good"
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_file_that_is_closed_in_an_except_block_is_stored(one_node: ObjectCluster) -> None:
+    results = fsspec.filesystem("weft").open("progress", "w")
+    try:
+        with contextlib.nullcontext():
+            results.write("hours of work")
+            raise KeyboardInterrupt
+    except KeyboardInterrupt:
+        results.close()
+    assert one_node.cluster.get("progress") == b"hours of work"
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_concurrent_appends_are_all_kept(one_node: ObjectCluster) -> None:
+    # The second round has equal lines, which make equal objects.
+    for lines in ([b"a", b"b", b"c"], [b"x", b"x"]):
+        files = [fsspec.filesystem("weft").open("appended", "ab") for _ in lines]
+        for file, line in zip(files, lines, strict=True):
+            file.write(line)
+            file.close()
+    assert one_node.cluster.get("appended") == b"abcxx"
+    with pytest.raises(ObjectNotFound):
+        one_node.cluster.get(hashlib.sha256(b"b").hexdigest())
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_rename_keeps_what_is_appended_meanwhile(one_node: ObjectCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    system, copy = fsspec.filesystem("weft"), WeftFileSystem.cp_file
+
+    def copy_and_append(*arguments: Any, **options: Any) -> None:
+        copy(*arguments, **options)
+        with system.open("rotated", "ab") as file:
+            file.write(b"2")
+
+    one_node.cluster.put(b"1", name="rotated")
+    monkeypatch.setattr(WeftFileSystem, "cp_file", copy_and_append)
+    system.mv("rotated", "rotated.1")
+    assert (system.exists("rotated"), system.cat_file("rotated.1")) == (False, b"12")
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_close_fails_rather_than_replace_what_was_not_read(one_node: ObjectCluster) -> None:
+    created = fsspec.filesystem("weft").open("contested", "xb")
+    one_node.cluster.put(b"first", name="contested")
+    edited = fsspec.filesystem("weft").open("contested", "ab")
+    edited.seek(0)
+    edited.write(b"F")
+    one_node.cluster.put(b"second", name="contested")
+    with pytest.raises(FileExistsError):
+        created.close()
+    with pytest.raises(ObjectReplaced):
+        edited.close()
+    assert one_node.cluster.get("contested") == b"second"
 
 
 @pytest.mark.usefixtures("weft_addresses")

@@ -18,6 +18,7 @@ from weft.model.errors import (
     InvalidField,
     NotFound,
     ObjectNotFound,
+    ObjectReplaced,
     ReadOnly,
     RegionInUse,
     RegionNotFound,
@@ -110,8 +111,8 @@ class OpenFile(Protocol):
     def read(self, offset: int, size_bytes: int) -> bytes:
         """The bytes from an offset on, fewer at the end."""
 
-    def write(self, offset: int, data: bytes) -> None:
-        """Write all of the data."""
+    def write(self, offset: int, data: bytes, appends: bool) -> None:
+        """Write all of the data. If the program `appends`, it has opened the file with O_APPEND."""
 
     def set_size(self, size_bytes: int) -> None:
         """Make the file longer or shorter."""
@@ -170,6 +171,7 @@ _NUMBERS: dict[type[WeftError], int] = {
     ObjectNotFound: errno.ENOENT,
     RegionNotFound: errno.ENOENT,
     NotFound: errno.ENOENT,
+    ObjectReplaced: errno.ESTALE,
     InvalidField: errno.EINVAL,
     CapacityExceeded: errno.ENOSPC,
     AttachmentConflict: errno.EBUSY,

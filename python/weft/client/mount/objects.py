@@ -3,20 +3,21 @@
 A file becomes an object when a program closes it. Its times, permissions and owner are kept with its name. Folders that
 `mkdir` made and symbolic links are names of the empty object.
 
-What if two machines write one file at the same time? Each has its own copy until it closes it; the last one to close it
-wins, as with any file that programs replace. What if another machine replaces a file that is open here? Programs that
-read it go on with the earlier content, and the path leads to the new one.
+What if two machines write one file at the same time? Each has its own copy until it closes it. Then appends are
+added to the other's version, a change in place fails, and a file that was written from nothing replaces it. What if
+another machine replaces a file that is open here? Programs that read it go on with the earlier content, and the path
+leads to the new one.
 """
 
 import errno
 import stat
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from io import BufferedReader
 from typing import Final
 
+from weft.api.names import NameInfo
 from weft.client.cluster import Cluster
 from weft.client.mount.errors_and_attributes import (
     Changes,
@@ -28,15 +29,15 @@ from weft.client.mount.errors_and_attributes import (
     no_such_file,
 )
 from weft.client.mount.names import Found, Names, attributes_of
-from weft.client.mount.open_files import OpenedFile, OpenFiles, SharedFile
+from weft.client.mount.open_files import Edit, OpenedFile, OpenFiles, SharedFile
 from weft.client.mount.pins import Pins
-from weft.model.errors import ObjectNotFound
+from weft.client.objects.new_versions import NewVersions, remove_moved
+from weft.client.objects.temporary_files import ScratchFile
+from weft.model.errors import ObjectNotFound, ObjectReplaced
 from weft.model.object import CHUNK_BYTES, REPLICA_COUNT, ObjectHash
 from weft.model.object_name import OWN_FOLDER, FileAttributes
 
 _EMPTY_OBJECT: Final = ObjectHash("e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855")
-_ATTEMPTS: Final = 5
-"""How often a content is stored that another program deletes at the same moment."""
 
 
 class ObjectsFolder:
@@ -250,31 +251,34 @@ class ObjectsFolder:
             with suppress(ObjectNotFound):
                 file.note_stored(Found(self._cluster.ask(naming)))
         else:
-
-            def name_stored(stored: str) -> None:
-                naming = name_object(name, stored, attributes=file.attributes, with_replaced=not _is_empty(before))
-                file.note_stored(Found(self._cluster.ask(naming)))
-
-            self._retry_deleted(lambda: self._cluster.put(f"/proc/self/fd/{file.descriptor}"), name_stored)
+            file.store(NewVersions(self._cluster, name, file.attributes, with_replaced=not _is_empty(before)))
             self._delete_later(before, unless=file.stored)
         self._names.note_change(path)
 
     def _rename_one(self, source: str, target: str) -> None:
-        opened = self._files.rename(source, target)
+        # An open file must not be stored between the two steps, or it would be appended to what it replaces.
+        with nullcontext() if (file := self._files.get(source)) is None else file.lock:
+            self._rename_stored(source, target, self._files.rename(source, target))
+
+    def _rename_stored(self, source: str, target: str, opened: SharedFile | None) -> None:
+        def copy(version: NameInfo) -> None:
+            name, attributes = self._names.name(target), attributes_of(Found(version))
+            self._cluster.ask(
+                self._cluster.coordinator.name_object(name, version.hash, attributes=attributes, with_replaced=True)
+            )
+
         found = self._names.find(source, is_new=True)
         if found is not None and found.info is not None:
-            before, coordinator = self._names.find(target), self._cluster.coordinator
+            before = self._names.find(target)
             with errors_as_numbers():
-                self._cluster.ask(
-                    coordinator.name_object(
-                        self._names.name(target), found.info.hash, attributes=attributes_of(found), with_replaced=True
-                    )
-                )
-                self._cluster.ask(coordinator.unname_object(self._names.name(source)))
+                copy(found.info)
+                remove_moved(self._cluster, found.info.name, found.info.hash, copy)
                 self._names.note_change(source)
                 self._names.note_change(target)
                 self._delete_later(before, unless=found)
-        elif found is None and opened is None:
+        elif opened is not None:
+            opened.edit = Edit.REWRITTEN
+        elif found is None:
             raise no_such_file(source)
 
     def _unname(self, path: str, found: Found) -> None:
@@ -299,20 +303,9 @@ class ObjectsFolder:
             try:
                 self._cluster.ask(name_object(name, _EMPTY_OBJECT, attributes=attributes))
             except ObjectNotFound:
-                self._retry_deleted(
-                    lambda: self._cluster.put(b""),
-                    lambda stored: self._cluster.ask(name_object(name, stored, attributes=attributes)),
-                )
+                with ScratchFile() as empty:
+                    NewVersions(self._cluster, name, attributes).store(empty.fileno())
         self._names.note_change(path)
-
-    @staticmethod
-    def _retry_deleted(put: Callable[[], str], name: Callable[[str], object]) -> None:
-        """Put an object and name it. Until it has a name, another program may delete an equal one."""
-        for _ in range(_ATTEMPTS - 1):
-            with suppress(ObjectNotFound):
-                name(put())
-                return
-        name(put())
 
     def _keep_parent(self, path: str) -> None:
         """Give a folder that only its files make a name, because it stays when the last of them is gone."""
@@ -362,8 +355,30 @@ class _ObjectFile(SharedFile):
     def __init__(self, path: str, attributes: FileAttributes, content: "_StoredContent | None" = None) -> None:
         super().__init__(path, attributes, content)
         self.stored: Found | None = None
+        self.stored_bytes = 0 if content is None else content.size_bytes
+        """Its size when it was last stored. Later bytes are yet to be appended."""
+        self.is_behind = False
+        """Whether its appends were added to another machine's version, which its content here lacks."""
         if content is not None:
             self.note_stored(content.found)
+
+    def store(self, versions: NewVersions) -> None:
+        """Store the content as its `edit` allows. Raises ObjectReplaced."""
+        expected = None if self.stored is None or self.stored.info is None else self.stored.info.hash
+        if self.edit is Edit.REWRITTEN:
+            self.note_stored(Found(versions.store(self.descriptor)))
+            self.is_behind = False
+        elif self.edit is Edit.MODIFIED:
+            self.note_stored(Found(versions.store(self.descriptor, expected)))
+        elif not self.is_behind:
+            try:
+                self.note_stored(Found(versions.store(self.descriptor, expected)))
+            except ObjectReplaced:
+                self.is_behind = True
+        if self.edit is Edit.APPENDED and self.is_behind:
+            # It keeps its identity, so the kernel takes the joined version for another file.
+            versions.append(self.descriptor, self.stored_bytes)
+        self.stored_bytes = self.size_bytes
 
     def note_stored(self, stored: Found) -> None:
         """The content was stored."""

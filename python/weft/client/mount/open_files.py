@@ -13,6 +13,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
+from enum import IntEnum
 from typing import Protocol
 
 import msgspec
@@ -40,6 +41,17 @@ class Content(Protocol):
         """The file is closed."""
 
 
+class Edit(IntEnum):
+    """How a file has changed since it was stored. Of several changes, the highest counts."""
+
+    APPENDED = 0
+    """Only with O_APPEND, so the new bytes may follow any other version."""
+    MODIFIED = 1
+    """In place, so it must replace only the version that it was made from."""
+    REWRITTEN = 2
+    """From nothing, so it replaces any version."""
+
+
 class SharedFile:
     """A file that is open, for all programs that have it open."""
 
@@ -57,6 +69,7 @@ class SharedFile:
         """Held while the content is stored: it must not change then."""
         self.is_changed = content is None
         """Whether the content differs from the stored one."""
+        self.edit = Edit.APPENDED
         self.has_new_attributes = False
         self.changed_ns = attributes.modified_ns
         """When its content or its attributes last changed."""
@@ -104,17 +117,17 @@ class SharedFile:
                 return os.pread(self._scratch.fileno(), size_bytes, offset)
             return b"" if self._content is None else self._content.read(offset, size_bytes)
 
-    def write(self, offset: int, data: bytes) -> None:
+    def write(self, offset: int, data: bytes, edit: Edit) -> None:
         """Write all of the data."""
         with self.lock:
             _write(self._written(self.size_bytes).fileno(), offset, data)
-            self._note_change()
+            self._note_change(edit)
 
-    def set_size(self, size_bytes: int) -> None:
+    def set_size(self, size_bytes: int, edit: Edit) -> None:
         """Make the file longer or shorter."""
         with self.lock:
             os.ftruncate(self._written(min(size_bytes, self.size_bytes)).fileno(), size_bytes)
-            self._note_change()
+            self._note_change(edit)
 
     def change(self, changes: Changes) -> None:
         """Change attributes."""
@@ -134,7 +147,8 @@ class SharedFile:
         if self._content is not None:
             self._content.close()
 
-    def _note_change(self) -> None:
+    def _note_change(self, edit: Edit) -> None:
+        self.edit = max(self.edit, edit)
         self.is_changed = True
         self.changed_ns = time.time_ns()
         self.attributes = msgspec.structs.replace(self.attributes, modified_ns=self.changed_ns)
@@ -228,6 +242,7 @@ class OpenFiles:
                 with errors_as_numbers():
                     self._save(file)
                 file.is_changed = file.has_new_attributes = False
+                file.edit = Edit.APPENDED
 
     def change(self, file: SharedFile, changes: Changes) -> None:
         """Change attributes. They are stored with content that is not stored yet, otherwise now."""
@@ -262,6 +277,8 @@ class OpenedFile:
         self.file = file
         self._files = files
         self._writes = writes
+        self._edit = Edit.REWRITTEN if file.is_changed and not file.size_bytes else Edit.MODIFIED
+        """What this program's writes are, unless they append. A file that it found or made empty is all its own."""
 
     @property
     def entry(self) -> Entry:
@@ -278,15 +295,17 @@ class OpenedFile:
         with errors_as_numbers():
             return self.file.read(offset, size_bytes)
 
-    def write(self, offset: int, data: bytes) -> None:
+    def write(self, offset: int, data: bytes, appends: bool) -> None:
         """Write all of the data."""
         with errors_as_numbers():
-            self.file.write(offset, data)
+            self.file.write(offset, data, Edit.APPENDED if appends else self._edit)
 
     def set_size(self, size_bytes: int) -> None:
         """Make the file longer or shorter."""
+        if not size_bytes:
+            self._edit = Edit.REWRITTEN
         with errors_as_numbers():
-            self.file.set_size(size_bytes)
+            self.file.set_size(size_bytes, self._edit)
 
     def change(self, changes: tuple[int | None, ...]) -> None:
         """Change attributes."""

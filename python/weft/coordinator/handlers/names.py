@@ -3,15 +3,17 @@
 from collections.abc import Iterable
 from itertools import chain, islice, takewhile
 
+from msgspec import UNSET
+
 from weft.api.fields import copy_fields, iso_time
 from weft.api.names import NameInfo, NameList, NameRemoved
 from weft.coordinator.scheduling.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
-from weft.core.object_names import existing_name
+from weft.core.object_names import existing_name, named_by
 from weft.core.sorted_table import OrderedKeys
 from weft.core.state import Draft
 from weft.model.commands import NameObject, UnnameObject
-from weft.model.events import Event, ObjectDeleted
+from weft.model.events import Event, ObjectDeleted, ObjectNamed
 from weft.model.object import parse_object_hash
 from weft.model.object_name import NamedObject, ObjectName, parse_object_name
 from weft.serve import Call
@@ -32,6 +34,10 @@ class NameHandlers:
         command = copy_fields(call.body, NameObject, name=name, object_hash=parse_object_hash(call.body.hash))
         answer = await self._writer.submit(command, call.cause)
         self._replan_after_deletion(answer.events)
+        # The state may already have another program's later version.
+        for event in answer.events:
+            if isinstance(event, ObjectNamed):
+                return self._describe(named_by(event))
         return self._describe(existing_name(self._writer.state, name))
 
     async def show_name(self, call: Call) -> NameInfo:
@@ -40,7 +46,11 @@ class NameHandlers:
 
     async def unname_object(self, call: Call) -> NameRemoved:
         """DELETE /names/{object_name}."""
-        command = UnnameObject(name=parse_object_name(call.path["object_name"]), with_object=call.query.with_object)
+        command = UnnameObject(
+            name=parse_object_name(call.path["object_name"]),
+            with_object=call.query.with_object,
+            expected=UNSET if call.query.expected is None else parse_object_hash(call.query.expected),
+        )
         answer = await self._writer.submit(command, call.cause)
         return NameRemoved(name=command.name, object_deleted=self._replan_after_deletion(answer.events))
 

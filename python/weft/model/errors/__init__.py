@@ -9,7 +9,7 @@
     │   ├── Conflict                 ClusterExists · NodeExists · IncarnationRetired · RegionExists · RegionNotReady
     │   │                            RegionSealed · RegionNotSealed · RegionInUse · AttachmentConflict
     │   │                            CapacityExceeded (ArrayTooLarge) · NotYet · PositionAhead · ObjectConflict
-    │   │                            BeatReplayed · NodeBanned · RotationRefused
+    │   │                            BeatReplayed · NodeBanned · RotationRefused · ObjectReplaced
     │   │                            ObjectBeingDeleted · ReceiptPending · NoSnapshots
     │   ├── Gone                     WorkerReset · PositionCompacted
     │   ├── Invalid                  MalformedJson · InvalidField · BadAddress · BodyTooLarge · MethodNotAllowed

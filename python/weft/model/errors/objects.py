@@ -11,6 +11,10 @@ class ObjectConflict(Conflict, code="OBJECT_CONFLICT"):
     """An object with that hash is registered with a different size. Facts: hash, size_bytes, registered_bytes."""
 
 
+class ObjectReplaced(Conflict, code="OBJECT_REPLACED"):
+    """Another program has replaced, created or removed the named object since it was read. Facts: name."""
+
+
 class ObjectBeingDeleted(Conflict, code="OBJECT_BEING_DELETED", temporary=True):
     """The object was deleted, and some nodes still have to delete their copies. Facts: hash, nodes."""
 
