@@ -45,7 +45,7 @@ def use(cache: weft.Cache, chance: random.Random, ending: threading.Event) -> Co
         elif action < 0.63:
             cache.drop(names)
         else:
-            for is_hit, buffer, block in zip(cache.get(names, buffers), buffers, blocks, strict=True):
+            for is_hit, buffer, block in zip(cache.get(names, buffers, immutable=True), buffers, blocks, strict=True):
                 seen.update(hits=is_hit, wrong=is_hit and buffer != block)
         seen["longest_ms"] = max(seen["longest_ms"], round((time.monotonic() - began_s) * 1_000))
     return seen

@@ -21,7 +21,9 @@ def engine(dtype: torch.dtype) -> tuple[torch.Tensor, HiCacheStorage]:
     pool = MHATokenToKVPoolHost(info, 2.0, 0, PAGE, "page_first", pin_memory=False, **place)
     ranks = {"tp_rank": 0, "tp_size": 1, "pp_rank": 0, "pp_size": 1, "attn_cp_rank": 0, "attn_cp_size": 1}
     kind = {"is_mla_model": False, "enable_storage_metrics": False, "is_page_first_layout": True, "model_name": "smol"}
-    config = HiCacheStorageConfig(extra_config={**EXTRA, "cache": "sglang", "patience_ms": 20_000}, **ranks, **kind)
+    config = HiCacheStorageConfig(
+        extra_config={**EXTRA, "cache": "sglang", "name": "test", "patience_ms": 20_000}, **ranks, **kind
+    )
     storage = StorageBackendFactory.create_backend("dynamic", config, pool)
     storage.register_mem_pool_host(pool)
     return pool.kv_buffer, storage

@@ -40,12 +40,13 @@ class CacheInfo(CacheSummary, frozen=True, kw_only=True):
     """A cache, with what a program needs to use it.
 
     `epoch` numbers this list of lenders. `earlier` has the lists before it, newest first, each with only the weights
-    that differ from its successor.
+    that differ from its successor. The current list began `epoch_age_ms` ago.
     """
 
     cache_id: int
     lenders: list[CacheLender]
     epoch: int = 0
+    epoch_age_ms: int = 0
     earlier: list[LenderList] = []
 
 

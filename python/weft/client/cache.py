@@ -59,11 +59,12 @@ class Cache(Closeable):
         """The cache's name."""
         return self._link.name
 
-    def exists(self, keys: Keys) -> list[bool]:
+    def exists(self, keys: Keys, *, immutable: bool = False) -> list[bool]:
         """Whether each key is cached. Counts as a use for LRU; a later `get` may still miss.
 
         Args:
             keys: Strings or bytes, of at most 512 bytes each.
+            immutable: As for `get`.
 
         Raises:
             BadArgument: A key is invalid.
@@ -72,7 +73,8 @@ class Cache(Closeable):
         ...     cache.write("cat", b"12"), cache.exists(["cat", "dog"])
         (True, [True, False])
         """
-        return self._link.call(lambda client: client.exists(keys))
+        sizes = self._link.call(lambda client: client.sizes(keys, is_strict=not immutable))
+        return [size_bytes is not None for size_bytes in sizes]
 
     def touch(self, keys: Keys) -> None:
         """Mark blocks as recently used, without counting hits or misses; the first key becomes the most recent.
@@ -90,12 +92,14 @@ class Cache(Closeable):
         """
         self._link.call(lambda client: client.touch(keys))
 
-    def get(self, keys: Keys, buffers: Sequence["Buffer"]) -> list[bool]:
+    def get(self, keys: Keys, buffers: Sequence["Buffer"], *, immutable: bool = False) -> list[bool]:
         """Read blocks into buffers, and return whether each key was a hit.
 
         Args:
             keys: Strings or bytes, of at most 512 bytes each.
             buffers: A writable buffer of the block's size for each key. A miss may overwrite its buffer.
+            immutable: Declare that these keys never get another value. Their blocks are then also found after
+                lenders have joined or left, and while the coordinator is down.
 
         Raises:
             BadArgument: A key is invalid, a buffer is read-only or not contiguous, or the two lists differ in length.
@@ -105,7 +109,7 @@ class Cache(Closeable):
         ...     cache.put(["c"], [b"34"]), cache.get(["c"], [into]), into
         ([True], [True], bytearray(b'34'))
         """
-        return self._link.call(lambda client: client.get(keys, buffers))
+        return self._link.call(lambda client: client.get(keys, buffers, is_strict=not immutable))
 
     def put(
         self, keys: Keys, buffers: Sequence["Buffer"], *, ttl: float | None = None, lasts_s: float | None = None

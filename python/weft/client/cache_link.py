@@ -51,6 +51,8 @@ class CacheLink:
         self._session, self._patience_ms = session, patience_ms
         self._is_defined = False
         self._info: CacheInfo | None = None
+        self._asked_at_s = self._epoch_began_s = 0.0
+        """When `_info` was asked for, and the latest time at which its epoch can have begun."""
         self._cluster_id: bytes | None = None
         self._caught_up_at_s = float("-inf")
         self._failures = Counter[str]()
@@ -127,7 +129,9 @@ class CacheLink:
             (one.node_id, records[one.node_id].host, one.port, one.weight, one.share_bytes) for one in info.lenders
         ]
         earlier = [(one.epoch, [*one.weights.items()]) for one in info.earlier]
-        client.set_lenders(info.cache_id, lenders, info.epoch, earlier)
+        now_s = time.monotonic()
+        ages_ms = int(1_000 * (now_s - self._epoch_began_s)), int(1_000 * (now_s - self._asked_at_s))
+        client.set_lenders(info.cache_id, lenders, info.epoch, earlier, ages_ms)
         if self.is_closed:
             client.set_lenders(0, [])
 
@@ -145,6 +149,7 @@ class CacheLink:
         """Ask the coordinator for the lenders. One thread at a time, so that no older answer replaces a newer one."""
         ask, coordinator = self._session.ask, self._session.coordinator
         with self._lock:
+            asked_at_s = time.monotonic()
             if self._is_defined:
                 info = ask(coordinator.cache(self.name, patience_s))
             else:
@@ -156,6 +161,11 @@ class CacheLink:
                 if cluster_id != self._cluster_id or self._info is None:
                     self._cluster_id = cluster_id
                     self._client = self._new_client()
+            began_s = time.monotonic() - info.epoch_age_ms / 1_000
+            # The age stays 0 while the coordinator's clock is behind the epoch.
+            is_same_epoch = self._info is not None and self._info.epoch == info.epoch
+            self._epoch_began_s = min(began_s, self._epoch_began_s) if is_same_epoch else began_s
+            self._asked_at_s = asked_at_s
             self._set_lenders(self._client, info)
             self._info = info
 

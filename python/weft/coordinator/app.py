@@ -621,7 +621,7 @@ class Coordinator:
             self._find_write_trouble,
             partial(self._watched.refresh, writer, self.availability),
         )
-        caches = CacheHandlers(writer, beats, self.metrics)
+        caches = CacheHandlers(writer, beats, self.metrics, self._clock)
         engines = self._dispatching.engines
         TroubleMetrics(writer, beats, reachability, faults, observations, engines).register(self.metrics)
         self._overview = OverviewHandlers(

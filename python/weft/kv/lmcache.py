@@ -1,7 +1,7 @@
 """A store for LMCache's `native_plugin`, which vLLM, SGLang and TensorRT-LLM can use. Nothing of LMCache is imported.
 
     lmcache server … --l2-adapter '{"type": "native_plugin", "module_path": "weft.kv", "class_name": "Blocks",
-                                    "adapter_params": {"cache": "chat"}}'
+                                    "adapter_params": {"cache": "chat", "name": "llama-3.1-8b-bf16"}}'
 
 LMCache submits batches without waiting, and learns from an eventfd that some have ended. Every batch must end, because
 LMCache has no deadline of its own.
@@ -17,6 +17,7 @@ from functools import partial
 
 from weft.client.cluster import connect
 from weft.kv.prompts import RecentPrompts
+from weft.kv.weights import weights_name
 
 Completion = tuple[int, bool, str, list[bool] | None]
 """A batch's number, whether it succeeded, why not, and a result for each key."""
@@ -25,8 +26,8 @@ Completion = tuple[int, bool, str, list[bool] | None]
 class Blocks:
     """The arguments are LMCache's `adapter_params`.
 
-    `name` is a prefix for every key. LMCache's keys do not encode the KV format, so engines with
-    different data types or attention layouts need different names, or different caches.
+    `name` is required, and is a prefix for every key. LMCache's keys have only the model's path, so engines with
+    different revisions, quantizations, data types or attention layouts need different names.
     """
 
     def __init__(
@@ -40,9 +41,9 @@ class Blocks:
         timeout: float | None = None,
         patience_ms: int | None = None,
     ) -> None:
+        self._prefix = f"{weights_name(name, 'adapter_params')}/"
         self._cluster = connect(coordinator)
         self._cache = self._cluster.cache(cache, size, timeout=timeout, patience_ms=patience_ms)
-        self._prefix = f"{name}/" if name else ""
         self._prompts = RecentPrompts()
         # A look-up delays a request, so it does not wait behind bytes that are moved.
         self._movers = ThreadPoolExecutor(workers, thread_name_prefix="weft blocks")
@@ -65,7 +66,8 @@ class Blocks:
 
     def submit_batch_get(self, keys: Sequence[str], views: Sequence[memoryview]) -> int:
         """Begin to read blocks into LMCache's memory."""
-        return self._submit(self._movers, partial(self._move, self._cache.get, views), keys)
+        get = partial(self._cache.get, immutable=True)
+        return self._submit(self._movers, partial(self._move, get, views), keys)
 
     def submit_batch_set(self, keys: Sequence[str], views: Sequence[memoryview]) -> int:
         """Begin to store blocks. The batch fails only if none is stored, because LMCache logs every key of one that
@@ -90,7 +92,7 @@ class Blocks:
 
     def _look_up(self, keys: Sequence[str]) -> list[bool]:
         self._prompts.remember(keys)
-        return self._cache.exists(keys)
+        return self._cache.exists(keys, immutable=True)
 
     def _move(
         self,

@@ -2,19 +2,35 @@
 
     --hicache-storage-backend dynamic --hicache-mem-layout page_first --hicache-storage-backend-extra-config
       '{"backend_name": "weft", "module_path": "weft.kv.sglang", "class_name": "HiCache", "interface_v1": 1,
-        "cache": "chat"}'
+        "cache": "chat", "name": "llama-3.1-8b-bf16"}'
 
-The configuration also takes `name`, `size`, `coordinator` and `timeout`, as `weft.kv.Blocks` does.
+`name` identifies the weights. The configuration also takes `size`, `coordinator` and `timeout`, as
+`weft.kv.Blocks` does.
 """
 
 import ctypes
+import hashlib
 from collections.abc import Callable, Sequence
-from typing import Any, NoReturn
+from functools import partial
+from typing import Any, Final, NoReturn
 
 from sglang.srt.mem_cache.hicache_storage import HiCacheStorage
 
 from weft.client.cluster import connect
+from weft.kv.weights import weights_name
 from weft.model.errors import BadArgument, NotSupported
+
+_WEIGHTS_ARGUMENTS: Final = (
+    "model_path",
+    "revision",
+    "weight_version",
+    "quantization",
+    "quantization_param_path",
+    "dtype",
+    "kv_cache_dtype",
+    "json_model_override_args",
+)
+"""The server's arguments that select the weights, or change what they compute."""
 
 
 class HiCache(HiCacheStorage):  # type: ignore[misc]
@@ -27,11 +43,12 @@ class HiCache(HiCacheStorage):  # type: ignore[misc]
             raise BadArgument('--hicache-storage-backend-extra-config needs "cache": NAME and "interface_v1": 1')
         if getattr(config, "unified_suffixes", None) is not None or getattr(config, "unified_pool_plans", None):
             raise NotSupported("Weft's store keys pages by rank; start SGLang without its unified key scheme")
+        name = weights_name(extra.get("name"), "--hicache-storage-backend-extra-config")
         self._cluster = connect(extra.get("coordinator"))
         self._cache = self._cluster.cache(
             extra["cache"], extra.get("size"), timeout=extra.get("timeout"), patience_ms=extra.get("patience_ms")
         )
-        self._model = f"{extra.get('name', '')}/{config.model_name}/{_shard(config)}"
+        self._model = f"{name}/{config.model_name}/{_weights()}/{_shard(config)}"
         self._prefix = self._model
         self._part_count = 1
 
@@ -50,7 +67,7 @@ class HiCache(HiCacheStorage):  # type: ignore[misc]
 
     def batch_exists(self, keys: Sequence[str], extra_info: object = None) -> int:
         """The number of leading pages that are there."""
-        found = self._cache.exists(self._names(keys))
+        found = self._cache.exists(self._names(keys), immutable=True)
         self._touch_prefix(extra_info)
         return [*found, False].index(False) // (len(found) // len(keys)) if keys else 0
 
@@ -60,7 +77,7 @@ class HiCache(HiCacheStorage):  # type: ignore[misc]
 
     def batch_get_v1(self, keys: Sequence[str], host_indices: Any, extra_info: object = None) -> list[bool]:
         """Read pages into the host pool."""
-        return self._move(self._cache.get, keys, host_indices, extra_info)
+        return self._move(partial(self._cache.get, immutable=True), keys, host_indices, extra_info)
 
     def batch_set_v1(self, keys: Sequence[str], host_indices: Any, extra_info: object = None) -> list[bool]:
         """Store pages of the host pool."""
@@ -101,6 +118,18 @@ class HiCache(HiCacheStorage):  # type: ignore[misc]
         raise NotSupported('SGLang calls this only without "interface_v1": 1')
 
     get = set = batch_get = batch_set = _without_v1
+
+
+def _weights() -> str:
+    """A hash of what the server was told about its weights. The store's configuration has only their served name."""
+    try:
+        from sglang.srt.runtime_context import get_server_args
+
+        arguments = get_server_args()
+    except (ImportError, ValueError):  # Another version of SGLang, or no server.
+        return ""
+    told = [getattr(arguments, name, None) for name in _WEIGHTS_ARGUMENTS]
+    return hashlib.sha256(ascii(told).encode()).hexdigest()[:16]
 
 
 def _shard(config: Any) -> str:

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use weft_sys::memory::Span;
-use weft_transport::{CacheLender, Claim, EarlierWeights, KeyedSpan};
+use weft_transport::{CacheLender, Claim, EarlierWeights, KeyedSpan, ListAge};
 use weft_wire::KEY_BYTES_MAX;
 
 use crate::buffer::Held;
@@ -41,7 +41,8 @@ impl CacheClient {
     }
 
     /// `lenders` are node, host, port, weight and share. `earlier` has the lists of lenders before `epoch`, newest first.
-    #[pyo3(signature = (cache, lenders, epoch = 0, earlier = Vec::new()))]
+    /// `ages_ms` are the times since the epoch began, and since the coordinator was asked.
+    #[pyo3(signature = (cache, lenders, epoch = 0, earlier = Vec::new(), ages_ms = (0, 0)))]
     fn set_lenders(
         &self,
         py: Python<'_>,
@@ -49,12 +50,18 @@ impl CacheClient {
         lenders: Vec<(String, String, u16, u64, u64)>,
         epoch: u64,
         earlier: Vec<EarlierWeights>,
+        ages_ms: (u64, u64),
     ) {
+        let (epoch_age_ms, confirmation_age_ms) = ages_ms;
+        let age = ListAge {
+            epoch: Duration::from_millis(epoch_age_ms),
+            confirmation: Duration::from_millis(confirmation_age_ms),
+        };
         let lender = |(node, host, port, weight, share_bytes): (String, String, u16, u64, u64)| {
             let address = resolve(&node, &host, port).ok();
             CacheLender { address, node, weight, share_bytes }
         };
-        py.detach(|| self.0.set_lenders(cache, lenders.into_iter().map(lender).collect(), epoch, &earlier));
+        py.detach(|| self.0.set_lenders(cache, lenders.into_iter().map(lender).collect(), epoch, &earlier, age));
     }
 
     /// Returns the node, the error's code and its message for each lender that cannot be used.
@@ -70,10 +77,6 @@ impl CacheClient {
     /// Has the lenders refuse the cache's id. Returns whether all of them do.
     fn retire(&self, py: Python<'_>) -> bool {
         py.detach(|| self.0.retire())
-    }
-
-    fn exists(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<Vec<bool>> {
-        Ok(self.sizes(py, keys, false)?.iter().map(Option::is_some).collect())
     }
 
     #[pyo3(signature = (keys, is_strict = false))]

@@ -21,7 +21,7 @@ mod transport_error;
 pub use array::channel::{ArrayAccess, ArrayChannel, Unconfirmed};
 pub use array::error::ArrayError;
 pub use array::selection::{Axis, Ranges, Selection};
-pub use cache::client::{CacheClient, CacheLender, KeyedSpan};
+pub use cache::client::{CacheClient, CacheLender, KeyedSpan, ListAge};
 pub use cache::index::{CacheCounts, Caches};
 pub use cache::placement::EarlierWeights;
 pub use cache::read_through::Claim;

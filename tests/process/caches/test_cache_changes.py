@@ -3,6 +3,7 @@
 import logging
 import os
 import select
+from contextlib import ExitStack
 
 import pytest
 
@@ -13,6 +14,7 @@ from tests.process.caches.test_caches import cache as cache
 from tests.process.conftest import DEADLINE_S, MIB, Pool, stopped
 from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Child, Crew
+from weft.errors import Unreachable
 from weft.kv import Blocks
 from weft.model.grant import http_token
 
@@ -68,13 +70,34 @@ def test_lender_that_was_unresponsive_serves_no_old_value(pool: Pool, cache: wef
     assert cache.put(["immutable " + key for key in KEYS], [b"x"] * 40) == [True] * 40
     with pool.cluster.cache(cache.name, patience_ms=300) as hasty, stopped(pool, "b"):
         wait_until(lambda: len(pool.cluster.ask(pool.cluster.coordinator.cache(cache.name)).lenders) == 1)
-        wait_until(lambda: all(hasty.write(key, b"new") for key in KEYS))
-        # Until the reader or the lender has heard of the list without it, an old value may be read:
-        # see docs/reference/caches.md.
-        wait_until(lambda: "on 1 lenders" in repr(cache))
+        wait_until(lambda: all(hasty.write(key, b"new") for key in KEYS), deadline_s=DEADLINE_S)
     await_lenders(cache, "ab")
     assert set(values(cache)) == {b"new", None}
-    assert all(cache.exists(["immutable " + key for key in KEYS]))
+    assert all(cache.exists(["immutable " + key for key in KEYS], immutable=True))
+
+
+def test_client_that_is_cut_off_with_a_lender_reads_no_old_value(
+    pool: Pool, cache: weft.Cache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_: float | None) -> None:
+        raise Unreachable("this client is cut off")
+
+    def gets_old() -> bool:
+        buffers = [bytearray(3) for _ in KEYS]
+        return any(hit and buffer == b"old" for hit, buffer in zip(cache.get(KEYS, buffers), buffers, strict=True))
+
+    assert all(cache.write(key, b"old") for key in KEYS[:20])
+    assert all(cache.put(KEYS[20:], [b"old"] * 20))
+    monkeypatch.setattr(cache._link, "_learn", fail)
+    with ExitStack() as stack:
+        # Once the writer's list lacks the lender, nothing tells that one of the new epoch.
+        with stopped(pool, "b"):
+            wait_until(lambda: len(pool.cluster.ask(pool.cluster.coordinator.cache(cache.name)).lenders) == 1)
+            writer = stack.enter_context(pool.cluster.cache(cache.name, patience_ms=PATIENT_MS))
+            wait_until(lambda: all(writer.write(key, b"new") for key in KEYS), deadline_s=DEADLINE_S)
+            monkeypatch.setattr(writer._link, "_learn", fail)
+        assert b"old" not in values(cache)
+        assert not gets_old()
 
 
 def test_clear_takes_effect_in_every_program_at_once(pool: Pool, cache: weft.Cache) -> None:
@@ -103,7 +126,7 @@ def test_prompt_that_is_stored_in_batches_keeps_its_start(
     pool: Pool, cache: weft.Cache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WEFT_SECRET", pool.secret)
-    store = Blocks(cache.name, size="32MiB", coordinator=pool.url, patience_ms=PATIENT_MS)
+    store = Blocks(cache.name, name="model", size="32MiB", coordinator=pool.url, patience_ms=PATIENT_MS)
 
     def results(_: int) -> list[bool]:
         assert select.select([store.event_fd()], [], [], 30)[0]
@@ -125,8 +148,9 @@ def test_prompt_stays_usable_when_a_lender_joins(pool: Pool, cache: weft.Cache) 
     pool.lend("c")
     await_lenders(cache, "abc")
     buffers = [bytearray(100) for _ in KEYS]
-    assert (cache.exists(KEYS), cache.get(KEYS, buffers), buffers) == ([True] * 40, [True] * 40, blocks)
-    assert (all(cache.drop(KEYS)), any(cache.exists(KEYS))) == (True, False)
+    assert cache.exists(KEYS, immutable=True) == cache.get(KEYS, buffers, immutable=True) == [True] * 40
+    assert buffers == blocks
+    assert (all(cache.drop(KEYS)), any(cache.exists(KEYS, immutable=True))) == (True, False)
 
 
 def test_memory_of_expired_blocks_and_of_a_lowered_size_is_returned(pool: Pool, cache: weft.Cache) -> None:

@@ -13,7 +13,8 @@ import weft
 from tests.process.caches.test_caches import PATIENT_MS
 from tests.process.caches.test_caches import cache as cache
 from tests.process.conftest import Pool
-from weft.errors import NotSupported
+from weft.errors import BadArgument, NotSupported
+from weft.kv import Blocks
 
 pytestmark = pytest.mark.process
 
@@ -33,7 +34,7 @@ def rank(pool: Pool, cache: weft.Cache, monkeypatch: pytest.MonkeyPatch) -> Iter
     """Makes the store of one of two ranks of an MLA model, and its only page."""
     monkeypatch.setenv("WEFT_SECRET", pool.secret)
     monkeypatch.setitem(sys.modules, "sglang.srt.mem_cache.hicache_storage", SimpleNamespace(HiCacheStorage=Storage))
-    extra = {"cache": cache.name, "interface_v1": 1, "coordinator": pool.url, "patience_ms": PATIENT_MS}
+    extra = {"cache": cache.name, "name": "v1", "interface_v1": 1, "coordinator": pool.url, "patience_ms": PATIENT_MS}
     stores = []
 
     def make(number: int, **more: object) -> tuple[Any, "ctypes.Array[ctypes.c_char]"]:
@@ -62,6 +63,25 @@ def test_ranks_share_pages_only_if_these_are_equal(rank: Rank, kind: str, read: 
     (first, _), (second, page) = rank(0, **settings(0)), rank(1, **settings(1))
     assert first.batch_set_v1(["k"], None) == second.batch_set_v1(["k"], None) == [True]
     assert (second.batch_get_v1(["k"], None), page.value) == ([True], read)
+
+
+def test_servers_with_other_weights_share_no_page(rank: Rank, monkeypatch: pytest.MonkeyPatch) -> None:
+    def serve(number: int, path: str) -> Any:
+        context = SimpleNamespace(get_server_args=lambda: SimpleNamespace(model_path=path))
+        monkeypatch.setitem(sys.modules, "sglang.srt.runtime_context", context)
+        return rank(number)[0]
+
+    assert serve(0, "base").batch_set_v1(["k"], None) == [True]
+    assert (serve(1, "base").batch_exists(["k"]), serve(1, "tuned").batch_exists(["k"])) == (1, 0)
+
+
+@pytest.mark.usefixtures("rank")
+def test_stores_require_a_name_for_the_weights() -> None:
+    config = SimpleNamespace(extra_config={"cache": "chat", "interface_v1": 1})
+    with pytest.raises(BadArgument, match='add "name": NAME to --hicache'):
+        importlib.import_module("weft.kv.sglang").HiCache(config)
+    with pytest.raises(BadArgument, match='add "name": NAME to adapter_params'):
+        Blocks("chat")
 
 
 def test_clear_removes_the_pages_of_all_ranks(rank: Rank) -> None:

@@ -16,6 +16,7 @@ from weft.model.constants import COUNT_MAX
 from weft.model.errors import Failed, NotTheWriter
 from weft.model.ids import Cause, NodeId, parse_region_name, refuse_dot_segment
 from weft.model.node import NodeStatus
+from weft.runtime.interfaces import Clock
 from weft.serve import Call
 from weft.telemetry import Metrics
 
@@ -32,8 +33,8 @@ _METRICS: Final = {
 class CacheHandlers:
     """Handles requests for caches."""
 
-    def __init__(self, writer: Writer, beats: Heartbeats, metrics: Metrics) -> None:
-        self._writer, self._beats = writer, beats
+    def __init__(self, writer: Writer, beats: Heartbeats, metrics: Metrics, clock: Clock) -> None:
+        self._writer, self._beats, self._clock = writer, beats, clock
         self._reports: dict[NodeId, Mapping[int, CacheCounts]] = {}
         self._earlier: set[NodeId] = set()
         """Lenders of earlier versions, which hold no caches."""
@@ -144,6 +145,7 @@ class CacheHandlers:
             cache_id=cache.cache_id,
             lenders=[self._lender(cache, node_id, weight, total) for node_id, weight in current.weights.items()],
             epoch=current.epoch,
+            epoch_age_ms=max(0, self._clock.now_ms() - current.epoch),
             earlier=earlier,
         )
 

@@ -3,6 +3,10 @@
 //! [`Placement`] says which lender has a key. A lender that fails or is late is not asked for a while; calls do not prolong
 //! that. A block that cannot change is also looked for where its key belonged earlier, so a lender that joins does not
 //! break the prefixes that the others hold.
+//!
+//! A value that can change has one lender at a time. After its key has moved, clients with the earlier list may still use
+//! the earlier lender. So the key is neither written nor read until that lender has confirmed the new epoch, from when on
+//! it refuses those clients, or until their leases have ended.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +26,8 @@ use crate::{ConnectOptions, Identity, TcpLane, TransportError};
 
 /// How long a lender that failed is left alone.
 const REST: Duration = Duration::from_secs(2);
+/// Added to other clients' leases, for the delay of the log and for clocks that run at different rates.
+const LEASE_MARGIN: Duration = Duration::from_secs(1);
 /// Most idle connections to one lender: one for each thread of a busy program.
 const IDLE_LANES_MAX: usize = 16;
 /// The speed that is assumed before one was measured, in bytes a second: that of 100 Mbit/s.
@@ -40,6 +46,15 @@ pub struct CacheLender {
     pub weight: u64,
     /// How much of the cache it may hold.
     pub share_bytes: u64,
+}
+
+/// How old a list of lenders is.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ListAge {
+    /// At least this long ago, its epoch began. Epochs are times in milliseconds, which also dates the earlier lists.
+    pub epoch: Duration,
+    /// At most this long ago, the coordinator confirmed it.
+    pub confirmation: Duration,
 }
 
 /// A key, and the memory of its block. Look-ups have none.
@@ -74,6 +89,8 @@ pub(super) struct Lenders {
     homes: Vec<Home>,
     placement: Placement,
     learned_at: Instant,
+    /// At `learned_at`.
+    age: ListAge,
 }
 
 /// How a call's requests are made.
@@ -109,13 +126,26 @@ pub struct CacheClient {
 impl CacheClient {
     /// A client without lenders, for which everything is a miss.
     pub fn new(identity: Identity, options: ConnectOptions, patience: Duration) -> Self {
-        let none = Lenders { cache: 0, homes: Vec::new(), placement: Placement::default(), learned_at: clock::now() };
+        let none = Lenders {
+            cache: 0,
+            homes: Vec::new(),
+            placement: Placement::default(),
+            learned_at: clock::now(),
+            age: ListAge::default(),
+        };
         let lenders = RwLock::new(Arc::new(none));
         Self { identity, options, patience, lenders, is_outdated: AtomicBool::new(false), workers: Workers::default() }
     }
 
     /// Uses these lenders from now on. They have had the keys since `epoch`; `earlier` has the lists before, newest first.
-    pub fn set_lenders(&self, cache: u64, lenders: Vec<CacheLender>, epoch: u64, earlier: &[EarlierWeights]) {
+    pub fn set_lenders(
+        &self,
+        cache: u64,
+        lenders: Vec<CacheLender>,
+        epoch: u64,
+        earlier: &[EarlierWeights],
+        age: ListAge,
+    ) {
         let placement = Placement::new(lenders.iter().map(|one| (one.node.as_str(), one.weight)), epoch, earlier);
         let mut known = self.lenders.write_unpoisoned();
         let home = |lender: CacheLender| {
@@ -124,7 +154,7 @@ impl CacheClient {
             Home { contact: old.map_or_else(Contact::new, |old| Arc::clone(&old.contact)), lender }
         };
         let homes = lenders.into_iter().map(home).collect();
-        *known = Arc::new(Lenders { cache, homes, placement, learned_at: clock::now() });
+        *known = Arc::new(Lenders { cache, homes, placement, learned_at: clock::now(), age });
         self.is_outdated.store(false, Ordering::Relaxed);
     }
 
@@ -137,10 +167,7 @@ impl CacheClient {
     /// background thread. Returns the node, the error's code and its message for each lender that fails.
     pub fn connect(&self) -> Vec<(String, &'static str, String)> {
         let lenders = self.lenders();
-        let is_lacking = |home: &&Home| {
-            let contact = home.contact.lock_unpoisoned();
-            contact.idle.is_empty() || contact.told != (lenders.cache, lenders.placement.epoch())
-        };
+        let is_lacking = |home: &&Home| !lenders.is_told(home) || home.contact.lock_unpoisoned().idle.is_empty();
         let troubles = self.workers.map(lenders.homes.iter().filter(is_lacking).collect(), |home| {
             self.call(&lenders, home, Mode { is_patient: true, ..Mode::default() }, |call| call.counts());
             let (code, message) = home.contact.lock_unpoisoned().trouble.clone()?;
@@ -194,10 +221,7 @@ impl CacheClient {
     /// Stores blocks in place of those that are there. Returns for each whether it was stored.
     pub fn replace(&self, blocks: &[KeyedSpan<'_>], lasts_ms: u64) -> Vec<bool> {
         let (lenders, mode) = (self.lenders(), Mode { lasts_ms, ..Mode::with(CacheHead::STRICT) });
-        if lenders.has_lapsed() {
-            return vec![false; blocks.len()];
-        }
-        let places = lenders.places(blocks);
+        let places = self.exclusive_places(&lenders, blocks);
         self.remove_from_earlier_homes(&lenders, blocks, &places);
         let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.put(blocks, true);
         self.at_lenders(&lenders, at_homes(blocks, &places), mode, &step)
@@ -225,7 +249,8 @@ impl CacheClient {
         step: impl Fn(&mut Call<'_>, &[Wanted<'_>]) -> Result<Vec<T>, TransportError> + Sync,
     ) -> Vec<T> {
         let lenders = self.lenders();
-        let mut places = lenders.places(blocks);
+        let is_strict = flags & CacheHead::STRICT != 0;
+        let mut places = if is_strict { self.exclusive_places(&lenders, blocks) } else { lenders.places(blocks) };
         if lenders.has_lapsed() {
             places.iter_mut().flatten().for_each(|place| place.since = u64::MAX);
         }
@@ -234,7 +259,7 @@ impl CacheClient {
         let if_immutable = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| {
             if call.knows_epochs { step(call, blocks) } else { Ok(vec![T::default(); blocks.len()]) }
         };
-        for round in (0..EARLIER_HOMES_MAX).filter(|_| flags & CacheHead::STRICT == 0) {
+        for round in (0..EARLIER_HOMES_MAX).filter(|_| !is_strict) {
             let missed = at_earlier_homes(blocks, &places, round).zip(&results);
             let missed: Vec<_> = missed.map(|(wanted, result)| wanted.filter(|_| *result == T::default())).collect();
             if missed.iter().all(Option::is_none) {
@@ -245,6 +270,26 @@ impl CacheClient {
             results.iter_mut().zip(found).filter(|(_, one)| *one != T::default()).for_each(|(old, one)| *old = one);
         }
         results
+    }
+
+    /// The place of each key that no client can use at another lender.
+    fn exclusive_places(&self, lenders: &Lenders, blocks: &[KeyedSpan<'_>]) -> Vec<Option<Place>> {
+        if lenders.has_lapsed() {
+            return blocks.iter().map(|_| None).collect();
+        }
+        let mut places = lenders.places(blocks);
+        let Some(leased_from) = lenders.oldest_leased_epoch() else { return places };
+        let is_fenced = |home: Option<usize>| {
+            home.map(|home| &lenders.homes[home]).is_some_and(|home| {
+                lenders.is_told(home) || self.call(lenders, home, Mode::default(), |call| call.counts()).is_some()
+            })
+        };
+        for (place, block) in places.iter_mut().zip(blocks) {
+            if !lenders.placement.recent_homes(block.key, leased_from).all(is_fenced) {
+                *place = None;
+            }
+        }
+        places
     }
 
     fn remove_from_earlier_homes(
@@ -358,7 +403,18 @@ impl Lenders {
 
     /// Whether other clients may have been writing to other lenders for too long.
     fn has_lapsed(&self) -> bool {
-        clock::since(self.learned_at) > LEASE
+        self.age.confirmation + clock::since(self.learned_at) > LEASE
+    }
+
+    /// The time, as an epoch, of the oldest list that another client may still trust. `None` if that is this list.
+    fn oldest_leased_epoch(&self) -> Option<u64> {
+        let left = (LEASE + LEASE_MARGIN).checked_sub(self.age.epoch + clock::since(self.learned_at))?;
+        Some(self.placement.epoch().saturating_sub(left.as_millis() as u64))
+    }
+
+    /// Whether a lender has accepted a request with this list's epoch.
+    fn is_told(&self, home: &Home) -> bool {
+        home.contact.lock_unpoisoned().told == (self.cache, self.placement.epoch())
     }
 }
 

@@ -21,16 +21,15 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::trim_heap;
 use weft_wire::{BlockName, CLAIMED, CacheHead, Code, Refusal};
 
-use super::LEASE;
 use super::admission::{Admission, PASSING_PART};
 use super::claims::Claims;
 use super::pages::{Block, Pages, footprint};
 
 /// Most caches of one lender. A coordinator has fewer.
 const CACHES_MAX: usize = 1024;
-/// How long an earlier epoch or a retired id is refused: until no client can still hold a lease on it. It is not forever,
-/// because both become valid again if the coordinator's log is restored from a backup.
-const FENCED: Duration = LEASE.saturating_mul(2);
+/// How long an earlier epoch or a retired id is refused: twice the longest lease of any release's clients. It is not
+/// forever, because both become valid again if the coordinator's log is restored from a backup.
+const FENCED: Duration = Duration::from_secs(240);
 /// The shortest time between two runs of [`Caches::tidy`], which may scan an index.
 const TIDY_PAUSE: Duration = Duration::from_secs(1);
 

@@ -18,4 +18,6 @@ pub(crate) mod read_through;
 pub(crate) mod serving;
 
 /// How long a client trusts its list of lenders for values that can change, if the coordinator does not confirm it.
-const LEASE: std::time::Duration = std::time::Duration::from_secs(120);
+///
+/// The keys of a lender that has left cannot be written for as long, so it is short: five of a client's refreshes.
+const LEASE: std::time::Duration = std::time::Duration::from_secs(10);

@@ -58,18 +58,9 @@ impl Placement {
         self.lists.first().map_or(0, |(epoch, _)| *epoch)
     }
 
-    /// `None` without lenders. With a score of weight / -ln(u), each lender gets keys in proportion to its weight.
+    /// `None` without lenders.
     pub fn place(&self, key: &[u8]) -> Option<Place> {
-        let hash = XxHash3_64::oneshot(key).to_le_bytes();
-        let draw = |seed: &u64| {
-            -(((XxHash3_64::oneshot_with_seed(*seed, &hash) >> 12) as f64 + 0.5) / (1u64 << 52) as f64).ln()
-        };
-        let draws: SmallVec<[f64; 16]> = self.seeds.iter().map(draw).collect();
-        let mut homes = self.lists.iter().map(|(epoch, weights)| {
-            let scores = weights.iter().zip(&draws).map(|(weight, draw)| weight / draw).enumerate();
-            let best = scores.filter(|(_, score)| *score > 0.0).max_by(|one, other| one.1.total_cmp(&other.1));
-            (*epoch, best.map(|(index, _)| index))
-        });
+        let mut homes = self.homes(key);
         let (since, home) = homes.next()?;
         let (mut place, mut has_moved) = (Place { home: home?, since, earlier_homes: SmallVec::new() }, false);
         // Nothing can be written while there are no lenders, so such a list interrupts nothing.
@@ -84,6 +75,30 @@ impl Placement {
             }
         }
         Some(place)
+    }
+
+    /// The other nodes that a key has belonged to in a list that was still current at `from_epoch` or later. `None` stands
+    /// for a node that is no longer a lender.
+    pub fn recent_homes(&self, key: &[u8], from_epoch: u64) -> impl Iterator<Item = Option<usize>> {
+        let replaced_count = self.lists.iter().take_while(|(epoch, _)| *epoch > from_epoch).count();
+        let mut homes = self.homes(key).map(|(_, home)| home);
+        let current = homes.next().flatten();
+        let others = homes.take(replaced_count).flatten().filter(move |home| Some(*home) != current);
+        others.map(|home| (home < self.lender_count).then_some(home))
+    }
+
+    /// Each list's epoch and its node for a key. With a score of weight / -ln(u), each gets keys in proportion to its weight.
+    fn homes(&self, key: &[u8]) -> impl Iterator<Item = (u64, Option<usize>)> {
+        let hash = XxHash3_64::oneshot(key).to_le_bytes();
+        let draw = |seed: &u64| {
+            -(((XxHash3_64::oneshot_with_seed(*seed, &hash) >> 12) as f64 + 0.5) / (1u64 << 52) as f64).ln()
+        };
+        let draws: SmallVec<[f64; 16]> = self.seeds.iter().map(draw).collect();
+        self.lists.iter().map(move |(epoch, weights)| {
+            let scores = weights.iter().zip(&draws).map(|(weight, draw)| weight / draw).enumerate();
+            let best = scores.filter(|(_, score)| *score > 0.0).max_by(|one, other| one.1.total_cmp(&other.1));
+            (*epoch, best.map(|(index, _)| index))
+        })
     }
 }
 
@@ -104,6 +119,19 @@ mod tests {
             counts[place.home] += 1;
         }
         assert!(counts.iter().all(|count| *count > 400), "{counts:?}");
+    }
+
+    #[test]
+    fn lender_that_has_left_is_a_recent_home_of_its_keys_until_its_list_is_old() {
+        let both = Placement::new([("a", 1), ("b", 1)].into_iter(), 20, &[]);
+        let earlier = [(20, vec![("b".to_owned(), 1)])];
+        let alone = Placement::new([("a", 1)].into_iter(), 30, &earlier);
+        for key in (0..100_u32).map(u32::to_le_bytes) {
+            let expected: [&[Option<usize>]; 2] = [&[], &[None]];
+            let home = both.place(&key).expect("there are lenders").home;
+            assert_eq!(alone.recent_homes(&key, 29).collect::<Vec<_>>(), expected[home]);
+            assert_eq!(alone.recent_homes(&key, 30).count(), 0);
+        }
     }
 
     #[test]
