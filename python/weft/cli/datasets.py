@@ -32,10 +32,10 @@ cache_option: Decorator = click.option(
 ttl_option: Decorator = click.option(
     "--ttl",
     metavar="SECONDS",
-    type=click.FloatRange(min=1),
+    type=click.FloatRange(min=0),
     default=DEFAULT_TTL_S,
     show_default=True,
-    help="Changes of the source appear within this time.",
+    help="Cache listings and attributes for this long, during which they may be stale.",
 )
 immutable_option: Decorator = click.option(
     "--immutable", is_flag=True, help="Declare that the source never changes, so cached files need no request to it."

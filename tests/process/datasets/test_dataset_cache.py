@@ -133,6 +133,26 @@ def test_new_dataset_beside_an_immutable_one_is_found(pool: Pool, tmp_path: Path
     assert systems[0]._dataset is systems[1]._dataset, "each URL has connections of its own"
 
 
+def test_listings_and_attributes_are_the_sources_by_default(pool: Pool, file: Path) -> None:
+    system = cached(pool, fo=str(file.parent))
+    assert (system.glob(f"{file.parent}/*"), system.size(file)) == ([str(file)], len(CONTENT))
+    (new := file.with_name("new")).touch()
+    file.write_bytes(b"short")
+    for one in (system, cached(pool)):
+        assert (one.glob(f"{file.parent}/*"), one.exists(new), one.size(file)) == ([str(file), str(new)], True, 5)
+
+
+def test_open_file_shows_what_is_appended(pool: Pool, file: Path) -> None:
+    with cached(pool).open(str(file)) as reader, file.open("ab", 0) as writer:
+        assert reader.read(10) == CONTENT[:10]
+        writer.write(b"one")
+        assert reader.read() == CONTENT[10:] + b"one"
+        writer.write(b"two")
+        assert reader.read(100) == b"two"
+        writer.write(b"three")
+        assert reader.seek(0, os.SEEK_END) == file.stat().st_size
+
+
 def test_changes_appear_within_the_ttl(pool: Pool, file: Path) -> None:
     system = cached(pool, ttl=1)
     assert (system.ls(file.parent, detail=False), system.cat(file)) == ([str(file)], CONTENT)

@@ -3,6 +3,7 @@
 import errno
 import io
 import os
+from collections.abc import Iterator
 from typing import Any, Final
 
 from weft.client.datasets.reader import Reader
@@ -31,7 +32,8 @@ class RawFile(io.RawIOBase):
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         """Set the position."""
-        if (position := offset + (0, self._position, self.size)[whence]) < 0:
+        origin = self._reader.version.current_size() if whence == os.SEEK_END else (0, self._position)[whence]
+        if (position := origin + offset) < 0:
             raise OSError(errno.EINVAL, "seek before the start of the file")
         self._position = position
         return position
@@ -39,14 +41,14 @@ class RawFile(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         """Fill a buffer, unless the file ends first."""
         into, done = memoryview(buffer).cast("B"), 0
-        for piece in self._reader.read(self._position, len(into)):
+        for piece in self._pieces(len(into)):
             into[done : (done := done + len(piece))] = piece
         self._position += done
         return done
 
     def readall(self) -> bytes:
         """The rest of the file."""
-        pieces = self._reader.read(self._position, 2**63)
+        pieces = self._pieces(2**63)
         # Unlike `join`, this does not hold all pieces besides the result.
         with io.BytesIO() as content:
             content.writelines(pieces)
@@ -58,6 +60,15 @@ class RawFile(io.RawIOBase):
         self._reader.close()
         self._reader.version.close()
         super().close()
+
+    def _pieces(self, size_bytes: int) -> Iterator[memoryview]:
+        """The next bytes, including those that were appended since the file was opened."""
+        offset, end = self._position, self._position + size_bytes
+        for piece in self._reader.read(offset, size_bytes):
+            offset += len(piece)
+            yield piece
+        if offset < end and offset < self._reader.version.current_size():
+            yield from self._reader.read(offset, end - offset)
 
 
 class CachedFile(io.BufferedReader):

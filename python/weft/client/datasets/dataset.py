@@ -15,7 +15,8 @@ from weft.client.session import Session
 from weft.model.errors import BadArgument
 
 DEFAULT_CACHE: Final = "datasets"
-DEFAULT_TTL_S: Final = 60.0
+DEFAULT_TTL_S: Final = 0.0
+"""Listings and attributes come from the source. No time of a folder shows that a file in it was rewritten."""
 _READAHEAD_THREADS: Final = 16
 
 
@@ -25,8 +26,8 @@ class Dataset:
     def __init__(
         self, source: Source, connect: Callable[[], Session], *, cache: str, ttl_s: float, immutable: bool
     ) -> None:
-        if not 0 < ttl_s < 2**31:
-            raise BadArgument(f"the TTL must be a positive number of seconds, not {ttl_s}")
+        if not 0 <= ttl_s < 2**31:
+            raise BadArgument(f"the TTL must be 0 or a positive number of seconds, not {ttl_s}")
         self.ttl_s, self.is_immutable = ttl_s, immutable
         self.store = SharedStore(connect, cache)
         self.metadata = Metadata(source, self.store, math.inf if immutable else float(ttl_s))

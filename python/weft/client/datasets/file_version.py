@@ -79,6 +79,16 @@ class FileVersion:
                 self._checksums |= checksums
         return content
 
+    def current_size(self) -> int:
+        """The size that the file has if it is open at the source. Once it has grown, `read_changed` reads it."""
+        if self._is_immutable or not self._source.shows_appends:
+            return self.info.size
+        with self._read_errors():
+            size = self._opened().stat(is_exact=False).size
+        with self._lock:
+            self.has_changed |= size > self.info.size
+        return size
+
     def read_changed(self, offset: int, size_bytes: int) -> memoryview:
         """Read from the source, after VersionChanged. Raises OSError if that would mix two contents."""
         first, file = offset // BLOCK_BYTES, self._opened()

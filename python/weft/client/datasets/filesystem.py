@@ -49,8 +49,9 @@ atexit.register(wait_for_arrow_threads)
 class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec has no types.
     """A read-only view of `fs`, or of that of `target_protocol` and `target_options`; by default the local one.
 
-    Its blocks are kept in the cluster's `cache`. Changes of the source appear within `ttl` seconds. With `immutable`,
-    they never do, and cached files need no request to the source. `url` and `secret` are those of `weft.connect`.
+    Its blocks are kept in the cluster's `cache`. Listings and attributes are the source's, or with `ttl` up to that
+    many seconds old. With `immutable`, changes never appear, and cached files need no request to the source. `url` and
+    `secret` are those of `weft.connect`.
 
     A call that the cache cannot answer, such as one with a `version_id` or `headers`, is passed to the source.
     """

@@ -13,6 +13,8 @@ from weft.client.datasets.statx import Attributes, fstat_at_server
 class LocalSource(Source):
     """See `Source`."""
 
+    shows_appends = True
+
     def identify(self, path: str) -> bytes:
         """See `Source`."""
         return mount_table().place(path).name

@@ -30,7 +30,7 @@ class _Linked(Exception):  # noqa: N818 - it never leaves this module.
 
 
 class Metadata:
-    """A source is *immutable* if `ttl_s` is infinite."""
+    """A source is *immutable* if `ttl_s` is infinite. If it is 0, every call asks the source."""
 
     def __init__(self, source: Source, store: SharedStore, ttl_s: float) -> None:
         self._source, self._store, self._ttl_s = source, store, ttl_s
@@ -101,7 +101,7 @@ class Metadata:
     def _shared(self, kind: str, path: str) -> Listing:
         began_s, lifetime_s = time.monotonic(), _OWN_PART * self._ttl_s
         try:
-            if began_s < self._bypasses_pool_until_s:
+            if not self._ttl_s or began_s < self._bypasses_pool_until_s:
                 listing = Listing(self._fetch(kind, path))
             else:
                 key = digest(kind, 2, self._ttl_s, self._source.identify(path))
@@ -129,6 +129,8 @@ class Metadata:
             return listing
 
     def _remember(self, kind: str, path: str, listing: Listing, expires_s: float) -> None:
+        if not self._ttl_s:
+            return
         with self._lock:
             if (old := self._records.pop((kind, path), None)) is not None:
                 self._size_bytes -= len(old[1].content) + _RECORD_BYTES

@@ -64,6 +64,8 @@ class Source(Protocol):
 
     lists_all: bool = True
     """Whether a file that its folder's listing lacks does not exist."""
+    shows_appends: bool = False
+    """Whether a file that is open at the source shows what is appended to it. An object keeps its size."""
 
     def join(self, folder: str, relative: str) -> str:
         """The path of something below a folder."""

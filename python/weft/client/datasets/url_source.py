@@ -30,6 +30,7 @@ _NETWORK_PROTOCOLS: Final = frozenset({"abfs", "ftp", "gs", "gcs", "hdfs", "hf",
 """Their endpoint and a path name a file. Any other may depend on this machine's files."""
 _ENDPOINT_FIELDS: Final = ("account_name", "base", "endpoint", "host", "port")
 _PER_USER_PROTOCOLS: Final = frozenset({"ftp", "sftp"})
+_FILE_SERVERS: Final = frozenset({"sftp", "smb"})
 _OBJECT_STORES: Final = frozenset({"abfs", "gs", "gcs", "s3"})
 NAMES_THIS_HOST: Final = re.compile(r"\blocalhost\b|\b127(\.\d+){3}\b|::1\b")
 _TAGS: Final = ("ETag", "etag", "generation", "blob_id", "hash", "Content-MD5", "Digest")
@@ -44,6 +45,7 @@ class UrlSource(Source):
     def __init__(self, filesystem: Any) -> None:
         self._filesystem, self._process = filesystem, os.getpid()
         self._protocols = protocols_of(filesystem)
+        self.shows_appends = bool(self._protocols & _FILE_SERVERS)
         self._endpoint: str | None = None
 
     @property

@@ -17,7 +17,7 @@ from weft.cli.demo.crew import Child
 
 SETTLED_NS = 20_000_000
 """Two ticks of the slowest kernel clock, instead of 2 s, so that changed files are cached soon."""
-_NO_TTL_S, _LONG_TTL_S = 1e-9, 600
+_NO_TTL_S, _LONG_TTL_S = 0, 600
 _CHANGES = 6
 
 
