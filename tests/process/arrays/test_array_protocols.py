@@ -115,44 +115,57 @@ def test_comparisons_select_elements(pool: Pool) -> None:
     "statement",
     [
         *("x[1][2] = 9", "x[1][2] += 9", "x[1:3][:] = 9", "a, x[1][\n2] = 1, 9", "x[1].flat[0] = 9", "x[1].real = 9"),
-        *("x[:].sort()", "x[1].fill(9)", "def often():\n for _ in range(50): x[1][2] = 9\noften()"),
+        *("x[:].sort()", "x[1].fill(9)"),
     ],
 )
-def test_write_to_a_temporary_copy_warns(pool: Pool, statement: str) -> None:
-    with pytest.warns(RuntimeWarning, match="changes a temporary copy, not array 'x'") as caught:
-        exec(compile(statement, "program.py", "exec"), {"x": pool.cluster.array("x", (4, 4))})
-    assert [one.filename for one in caught] == ["program.py"] * (50 if "often" in statement else 1)
+def test_write_to_a_temporary_copy_raises(pool: Pool, statement: str) -> None:
+    with pytest.raises(TypeError, match="would change a temporary copy, not array 'x'"):
+        exec(statement, {"x": pool.cluster.array("x", (4, 4))})
 
 
 @pytest.mark.parametrize(
     "statement", ["np.asarray(x)[0] = 9", "np.asarray(x)[:] += 1", "np.asarray(x).fill(9)", "np.ma.put(x, [0], 9)"]
 )
-def test_write_to_a_converted_copy_warns(pool: Pool, statement: str) -> None:
-    with pytest.warns(RuntimeWarning, match="changes a temporary copy, not array 'x'") as caught:
-        exec(f"for _ in range(50): {statement}", {"np": np, "x": pool.cluster.array("x", (4, 4))})
-    assert len(caught) == 50
+def test_write_to_a_converted_copy_raises(pool: Pool, statement: str) -> None:
+    x, code = pool.cluster.array("x", (4, 4)), compile(statement, "program.py", "exec")
+    # Python optimizes code that has run often.
+    for _ in range(50):
+        with pytest.raises(TypeError, match="would change a temporary copy, not array 'x'"):
+            exec(code, {"np": np, "x": x})
 
 
-def test_other_statements_do_not_warn(pool: Pool) -> None:
+def test_other_statements_are_allowed(pool: Pool) -> None:
     x, local = pool.cluster.array("x", (4, 4), int), np.zeros((4, 4))
-    with warnings.catch_warnings(action="error"):
-        x[1] += 1
-        x[0] = x[1][2]
-        x[x[0][0], 3] = 5
-        local[x[0]][0] = local[0][x[0, 0]] = x[1].sum()
-        local[:] = np.arange(9)[x] + np.sort(x) + np.asarray(x)[0]
-        row = x[1]
-        row[0] = 9
-        row.sort()
+    x[1] += 1
+    x[0] = x[1][2]
+    x[x[0][0], 3] = 5
+    local[x[0]][0] = local[0][x[0, 0]] = x[1].sum()
+    local[:] = np.arange(9)[x] + np.sort(x) + np.asarray(x)[0]
+    row = x[1]
+    row[0] = 9
+    row.sort()
     assert type(row) is np.ndarray
     assert x[:2].tolist() == [[1, 1, 1, 1], [1, 1, 1, 5]]
 
 
-def test_copies_of_a_handle_are_handles(pool: Pool) -> None:
+@pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy])
+def test_copy_is_a_backup(pool: Pool, duplicate: Callable[[Any], Any]) -> None:
+    backup = duplicate(x := pool.cluster.array("x", data=[1, 2, 3]))
+    x[:] = 0
+    x[:] = backup
+    assert x[:].tolist() == [1, 2, 3]
+
+
+def test_attribute_that_would_not_be_stored_is_refused(pool: Pool) -> None:
     x = pool.cluster.array("x", 3)
-    for duplicate in (copy.copy, copy.deepcopy):
-        with pytest.warns(RuntimeWarning, match=r"x\[:\] copies the elements"):
-            assert isinstance(duplicate(x), weft.Array)
+    pool.cluster.share("value", [1])
+    for handle in (x, x.region, pool.cluster.shared_values()["value"]):
+        with pytest.raises(AttributeError, match=r"'attrs' of a weft\.\w+ cannot be set"):
+            handle.attrs = {"unit": "m"}
+
+
+def test_handle_can_be_pickled_hashed_and_formatted(pool: Pool) -> None:
+    x = pool.cluster.array("x", 3)
     assert isinstance(pickle.loads(pickle.dumps(x)), weft.Array)
     assert {x: 1}[x] == 1
     assert f"{x}" == repr(x)

@@ -19,7 +19,7 @@ from weft.client.arrays.indexing import Selection, leading_mask, select
 from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.local_memory import local_array
 from weft.client.arrays.local_view import local_view
-from weft.client.arrays.lost_writes import warn_if_written
+from weft.client.arrays.lost_writes import refuse_if_written
 from weft.client.arrays.reductions import ArrayReductions
 from weft.client.arrays.spans import is_dense_mask
 from weft.client.formats.blocks import BlockSource, Index, bytes_of, read_blocks
@@ -229,7 +229,7 @@ class Array(ArrayReductions):
 
     def __getitem__(self, index: Any) -> Any:
         if (caller := sys._getframe().f_back) is not None:  # noqa: SLF001
-            warn_if_written(caller, self.name)
+            refuse_if_written(caller, self.name)
         return self.read(index)
 
     def __setitem__(self, index: Any, value: Any) -> None:
@@ -248,7 +248,7 @@ class Array(ArrayReductions):
                 f"array {self.name!r} is remote, so it has to be copied; use x[:], or seal it and call map()"
             )
         if (caller := sys._getframe().f_back) is not None:  # noqa: SLF001
-            warn_if_written(caller, self.name)
+            refuse_if_written(caller, self.name)
         return np.asarray(self.read(), dtype)
 
     def __dask_tokenize__(self) -> Hashable:

@@ -1,11 +1,10 @@
-"""Warns of statements such as `x[1][2] = 9`, which change the temporary copy that `x[1]` returns.
+"""Refuses statements such as `x[1][2] = 9`, which change the temporary copy that `x[1]` returns.
 
 That copy is a plain, writable `ndarray`, and cannot notice. So the caller's bytecode is inspected, once per function:
 the target of such an assignment starts where `x[1]` starts in the source, and ends later.
 """
 
 import dis
-import warnings
 from itertools import pairwise
 from types import CodeType, FrameType
 from typing import Final
@@ -19,19 +18,17 @@ _known: dict[int, tuple[CodeType, frozenset[int]]] = {}
 """By id, because hashing code takes longer than a small read. Holding the code keeps its id from being reused."""
 
 
-def warn_if_written(caller: FrameType, name: str) -> None:
-    """Warn if the subscript or conversion that `caller` is evaluating is only there to be changed."""
+def refuse_if_written(caller: FrameType, name: str) -> None:
+    """Raise TypeError if the subscript or conversion that `caller` is evaluating is only there to be changed."""
     code = caller.f_code
     if (known := _known.get(id(code))) is None:
         if len(_known) >= _KNOWN_MAX:
             _known.clear()
         known = _known[id(code)] = code, _written_offsets(code)
     if caller.f_lasti in known[1]:
-        warnings.warn(
-            f"this statement changes a temporary copy, not array {name!r}; assign with one index, as in x[1, 2] = 9, "
-            "or change a copy and assign it back, as in a = x[:]; a.sort(); x[:] = a",
-            RuntimeWarning,
-            stacklevel=3,
+        raise TypeError(
+            f"this statement would change a temporary copy, not array {name!r}; assign with one index, as in "
+            "x[1, 2] = 9, or change a copy and assign it back, as in a = x[:]; a.sort(); x[:] = a"
         )
 
 

@@ -5,15 +5,15 @@ Python's defaults are wrong for an array, without an error: with them, `x != 0` 
 
 import inspect
 import operator
-import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import numpy as np
 from numpy.typing import NDArray
 
 from weft.client.arrays.comparisons import PREDICATES, compare_in_blocks
+from weft.client.fixed_attributes import FixedAttributes
 from weft.client.formats.blocks import Index
 
 _ITERATED_BYTES: Final = 4 << 20
@@ -89,7 +89,7 @@ class _OnlyOnClass:
         return self._method
 
 
-class ArrayProtocols(ABC):
+class ArrayProtocols(FixedAttributes, ABC):
     """The operators and conversions of `Array`. Arithmetic reads all elements, and in place it writes them."""
 
     @property
@@ -201,13 +201,11 @@ class ArrayProtocols(ABC):
     def __dir__(self) -> list[str]:
         return [name for name in super().__dir__() if not name.startswith("_")]
 
-    def __copy__(self) -> Self:
-        # Objects that hold a handle, such as datasets, are copied too, and must keep writing to the cluster.
-        message = "a copy of a weft.Array is a handle of the same elements; x[:] copies the elements"
-        warnings.warn(message, RuntimeWarning, stacklevel=3)
-        return self
+    def __copy__(self) -> NDArray[Any]:
+        """The elements, as for an `ndarray`. With another handle, a backup would be overwritten."""
+        return np.asarray(self[...])
 
-    def __deepcopy__(self, memo: object) -> Self:
+    def __deepcopy__(self, memo: object) -> NDArray[Any]:
         return self.__copy__()
 
     def __setattr__(self, name: str, value: object) -> None:

@@ -12,6 +12,7 @@ from typing import Final, Literal, Self, TypeVar, get_args
 from msgspec import Struct
 
 from weft.api.regions import CompressedUse, FaultsBody, LayoutInfo, RegionInfo
+from weft.client.fixed_attributes import FixedAttributes
 from weft.client.local_nodes import prefer_loopback
 from weft.client.regions import notebook_cells
 from weft.client.regions.array_sealing import complete_seal
@@ -57,7 +58,7 @@ class _Mapping(Struct, frozen=True, kw_only=True):
     congestion: str | None
 
 
-class Region:
+class Region(FixedAttributes):
     """A named range of bytes stored in the lenders' memory, returned by `Cluster.region`.
 
     Properties are cached; `refresh` reloads them.

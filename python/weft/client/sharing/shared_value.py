@@ -7,6 +7,7 @@ from typing import Any, Final
 from weft.api.regions import RegionInfo
 from weft.client.arrays.copying import progress
 from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.fixed_attributes import FixedAttributes
 from weft.client.formats.blocks import BlockSource
 from weft.client.formats.location import Location, PathOrUrl
 from weft.client.formats.safetensors import Tensors
@@ -25,7 +26,7 @@ _SAVED_LOCAL_BYTES: Final = 128 << 20
 """How much of a table is resident while it is saved."""
 
 
-class SharedValue:
+class SharedValue(FixedAttributes):
     """A shared value that has not been read. Returned by `Cluster.load` and `Cluster.shared_values`.
 
     Its methods use the version that has the name when they are called.
