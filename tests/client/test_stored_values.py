@@ -102,10 +102,9 @@ def test_numpy_state_is_kept() -> None:
         assert (type(found := round_trip(text)), len(found), found) == (type(text), len(text), text)
 
 
-def test_subclass_of_a_numpy_scalar_becomes_its_base_with_a_warning() -> None:
-    with pytest.warns(RuntimeWarning, match="type Metres is shared as a plain NumPy scalar"):
-        found = round_trip(type("Metres", (np.float64,), {})(1))
-    assert (type(found), found) == (np.float64, 1)
+def test_subclass_of_a_numpy_scalar_is_refused() -> None:
+    with pytest.raises(TypeError, match=r"type Metres cannot be shared.*allow_pickle"):
+        round_trip(type("Metres", (np.float64,), {})(1))
 
 
 def test_array_that_occurs_twice_is_stored_once_and_tied_while_read_only() -> None:
@@ -117,11 +116,15 @@ def test_array_that_occurs_twice_is_stored_once_and_tied_while_read_only() -> No
     assert not np.shares_memory(*loaded(bytearray(content))[:2])
 
 
-def test_attributes_are_kept_or_named() -> None:
+def test_attributes_are_kept_or_refused() -> None:
     value: Any = OrderedDict(a=1)
-    value.version, value.other, value.itself = {"layer": 2}, Fraction(1), value
-    with pytest.warns(RuntimeWarning, match="'(other|itself)' of an OrderedDict is not shared"):
-        assert vars(round_trip(value)) == {"version": {"layer": 2}}
+    value.version = {"layer": 2}
+    assert vars(round_trip(value)) == {"version": {"layer": 2}}
+    value.other = Fraction(1)
+    for refused in (value, np.zeros(1, np.dtype("f8", metadata={"scale": Fraction(1)}))):
+        with pytest.raises(TypeError, match=r"type Fraction cannot be shared.*allow_pickle"):
+            round_trip(refused)
+    assert vars(loaded(stored(value, allow_pickle=True), allow_pickle=True)) == vars(value)
 
 
 def test_pandas_state_is_kept() -> None:

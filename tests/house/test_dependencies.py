@@ -10,9 +10,13 @@ PROJECT = tomllib.loads((PACKAGE.parents[1] / "pyproject.toml").read_text())["pr
 MODULES = {"pynacl": "nacl", "nats-py": "nats", "cuda-core": "cuda"}
 """Distributions whose module has another name."""
 OPTIONAL = {
+    "delta": ("client/formats/delta.py",),
     "fsspec": ("client/datasets/", "client/filesystem.py", "client/formats/location.py"),
     "journals": ("journal/nats", "journal/postgres"),
-    "tables": ("client/formats/table", "client/sharing/arrow_", "client/sharing/pandas_"),
+    "tables": (
+        *("client/formats/delta.py", "client/formats/int96.py", "client/formats/table"),
+        *("client/sharing/arrow_", "client/sharing/pandas_"),
+    ),
     "torch": ("client/sharing/tensors.py",),
     "gpu": ("dataplane/gpu",),
 }

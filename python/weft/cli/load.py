@@ -9,7 +9,7 @@ from weft.cli.connection import named_replicas_option, with_cluster
 from weft.cli.failure import CommandFailed
 from weft.client import Cluster
 from weft.client.objects.file_target import own_descriptor
-from weft.model.errors import RegionExists, WeftError
+from weft.model.errors import BadArgument, RegionExists, WeftError
 from weft.model.sizes import format_size
 from weft.model.url_redaction import redact
 
@@ -24,9 +24,16 @@ from weft.model.url_redaction import redact
     type=click.Choice(["torch", "numpy"]),
     help="The type of the values in a safetensors file; by default torch, if it is installed.",
 )
+@click.option("--as-is", is_flag=True, help="Load it although parts seem to be missing or repeated, or a type is lost.")
 @with_cluster
 def load(
-    source: str, name: str | None, replicas: int | None, replace: bool, tensors: str | None, cluster: Cluster
+    source: str,
+    name: str | None,
+    replicas: int | None,
+    replace: bool,
+    tensors: str | None,
+    as_is: bool,
+    cluster: Cluster,
 ) -> None:
     """Load an array, a table or a model into the pool.
 
@@ -35,9 +42,10 @@ def load(
     """
     try:
         with _file_errors(source):
-            loaded = cluster.load(source, name, replicas=replicas, replace=replace, tensors=tensors)
-    except RegionExists as error:
-        raise CommandFailed(error.message.replace("replace=True", "--replace")) from error
+            loaded = cluster.load(source, name, replicas=replicas, replace=replace, tensors=tensors, as_is=as_is)
+    except (RegionExists, BadArgument) as error:
+        message = error.message.replace("replace=True", "--replace").replace("as_is=True", "--as-is")
+        raise CommandFailed(message) from error
     opener = "array" if hasattr(loaded, "dtype") else "shared"
     click.echo(f"loaded {format_size(loaded.nbytes)}; open it with weft.connect().{opener}({loaded.name!r})")
 

@@ -190,6 +190,7 @@ class Cluster(Session):
         replicas: int | None = None,
         replace: bool = False,
         tensors: str | None = None,
+        as_is: bool = False,
         storage_options: "Mapping[str, Any] | None" = None,
     ) -> "Array | SharedValue":
         """Load a file or a folder in bounded memory.
@@ -212,10 +213,11 @@ class Cluster(Session):
         paths, as in pyarrow, so Dask's `part.10` precedes `part.2`.
 
         - A column has the widest type of all parts, and is null where a part lacks it.
-        - Folders named `key=value` add a column to the parts that lack it. It holds integers if the values are distinct
-          32-bit integers, and otherwise strings.
-        - Of a Delta Lake table or the output of Spark's streaming, only the files of the current version are loaded.
-          Deletion vectors, column mapping and v2 checkpoints are refused.
+        - Folders named `key=value` add a column to the parts that lack it. It holds integers if the values are 32-bit
+          integers without leading zeros, and otherwise strings.
+        - A Delta Lake table has the columns and rows that `deltalake` reads, which is the extra `delta`. Deletion
+          vectors and column mapping are refused.
+        - Of the output of Spark's streaming, only the committed files are loaded.
         - An Iceberg or Hudi table is refused if it has outdated or uncommitted files, or row-level deletes. So is an
           Iceberg table with renamed or dropped columns. Read such a table with its own library, and pass it to `share`.
 
@@ -225,11 +227,13 @@ class Cluster(Session):
             replicas: The number of copies, as for `array`.
             replace: Replace an array or a shared value of this name.
             tensors: For safetensors, "torch" or "numpy". Default: "torch" if PyTorch is installed.
+            as_is: Load the files although parts seem to be missing or repeated, or although an index, an
+                extension type or nanoseconds are dropped.
             storage_options: Passed to fsspec.
 
         Raises:
             RegionExists: The name exists, and `replace` is not set.
-            BadArgument: The file is damaged or unsupported.
+            BadArgument: The file is damaged or unsupported, or the result is in doubt and `as_is` is not set.
             ArrayTooLarge: The pool is full.
 
         >>> np.save("counts.npy", [1, 2, 3])
@@ -244,7 +248,7 @@ class Cluster(Session):
         location = Location.of(source, storage_options)
         name = default_name(location) if name is None else name
         wanted = config.replicas_of_new_data(os.environ, replicas)
-        load(self, location, name, wanted, "array or value" if replace else "nothing", tensors)
+        load(self, location, name, wanted, "array or value" if replace else "nothing", tensors, as_is=as_is)
         info = self.ask(self.coordinator.region(name))
         return self.array(name) if is_array(info) else SharedValue(self, info)
 
@@ -318,8 +322,7 @@ class Cluster(Session):
 
         `shared` returns each type as follows:
 
-        - NumPy arrays and scalars of fixed-size dtypes: read-only, in C order, with the dtype's metadata. Without
-          `allow_pickle`, a subclass of a scalar type becomes its base type, with a `RuntimeWarning`.
+        - NumPy arrays and scalars of fixed-size dtypes: read-only, in C order, with the dtype's metadata.
         - Arrow tables, record batches and arrays; Polars frames and series: one chunk per column, with metadata and
           sorted flags. Requires `pyarrow` 15 or later.
         - pandas frames, series and indexes: read-only, with `attrs` and `flags`. Object and `string[python]` columns

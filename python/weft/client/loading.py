@@ -6,18 +6,23 @@ import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
+from typing import TYPE_CHECKING
 
 from weft.client.arrays.staging import Replaces, check_name, store_array
+from weft.client.formats import doubts
 from weft.client.formats.folders import INDEX_SUFFIX, choose_files
-from weft.client.formats.location import Location
+from weft.client.formats.location import Files, Location
 from weft.client.formats.npy import read_npy, read_npz
-from weft.client.formats.recognition import format_of
+from weft.client.formats.recognition import Format, format_of
 from weft.client.formats.safetensors import TensorReader
 from weft.client.session import Session
 from weft.client.sharing.stored_arrays import store_arrays, with_metadata
 from weft.model.errors import BadArgument, WeftError
 from weft.model.region import Replicas
 from weft.model.url_redaction import redact, redacted_errors
+
+if TYPE_CHECKING:
+    from weft.client.formats.tables import TableSource
 
 
 def default_name(source: Location) -> str:
@@ -28,15 +33,23 @@ def default_name(source: Location) -> str:
 
 
 def load(
-    session: Session, source: Location, name: str, replicas: Replicas, replaces: Replaces, tensors: str | None
+    session: Session,
+    source: Location,
+    name: str,
+    replicas: Replicas,
+    replaces: Replaces,
+    tensors: str | None,
+    *,
+    as_is: bool,
 ) -> None:
     """Raises BadArgument with the cause if the source cannot be read, and OSError if it cannot be opened."""
     if tensors not in (None, "torch", "numpy"):
         raise BadArgument(f"tensors must be 'torch' or 'numpy', not {tensors!r}")
     check_name(session, name, replaces)
+    doubt = doubts.accept if as_is else doubts.refuse
     with redacted_errors(), _causes_named(source):
         source.forget_listings()
-        kind, files = choose_files(source) if source.is_folder() else (format_of(source), {source.name: source})
+        kind, files = choose_files(source, doubt) if source.is_folder() else (format_of(source), {source.name: source})
         if kind in ("npy", "npz"):
             with source.open() as file:
                 if kind == "npz":
@@ -45,14 +58,23 @@ def load(
                     store_array(session, name, array := read_npy(file), array.dtype, replicas, replaces)
         elif kind in ("safetensors", "index"):
             as_torch = find_spec("torch") is not None if tensors is None else tensors == "torch"
-            with TensorReader(as_torch=as_torch) as reader:
+            with TensorReader(doubt, as_torch=as_torch) as reader:
                 found = reader.read_index(*files.values()) if kind == "index" else reader.read([*files.values()])
                 store_arrays(session, name, with_metadata(*found), replicas, replaces)
         else:
-            from weft.client.formats.tables import read_ipc, read_parquet
             from weft.client.sharing.arrow_streaming import store_table
 
-            store_table(session, name, read_ipc(source) if kind == "ipc" else read_parquet(files), replicas, replaces)
+            store_table(session, name, _table(kind, source, files, doubt), replicas, replaces, doubt)
+
+
+def _table(kind: Format, source: Location, files: Files, doubt: doubts.Doubt) -> "TableSource":
+    from weft.client.formats.tables import read_ipc, read_parquet
+
+    if kind == "delta":
+        from weft.client.formats.delta import read_delta
+
+        return read_delta(source, files)
+    return read_ipc(source) if kind == "ipc" else read_parquet(files, doubt)
 
 
 @contextmanager

@@ -26,10 +26,12 @@ class Folder:
         self.options: dict[str, Any] | None = None
         self._loaded: Any = None
 
-    def load(self, path: Path, tensors: str = "numpy") -> Any:
+    def load(self, path: Path, tensors: str = "numpy", *, as_is: bool = False) -> Any:
         """A copy of what Weft loads."""
         source = self.publish(path)
-        self._loaded = self.cluster.load(source, "loaded", replace=True, tensors=tensors, storage_options=self.options)
+        self._loaded = self.cluster.load(
+            source, "loaded", replace=True, tensors=tensors, as_is=as_is, storage_options=self.options
+        )
         return self._loaded[...] if isinstance(self._loaded, weft.Array) else self._loaded.open(copy=True)
 
     def save(self, name: str) -> Path:

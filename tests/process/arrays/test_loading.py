@@ -104,16 +104,15 @@ def test_npz_file_loads_as_a_dict(pool: Pool, tmp_path: Path, save: Any) -> None
     assert_same(safetensors.numpy.load_file(tmp_path / "out.safetensors"), content | {"big": GRID.astype("i4")})
 
 
-@pytest.mark.filterwarnings("ignore:.*the metadata 'head' names the tensor")
 def test_safetensors_keep_types_metadata_and_ties(pool: Pool, tmp_path: Path) -> None:
     content, metadata = {**WEIGHTS, "half": GRID.astype(ml_dtypes.bfloat16)}, {"format": "np", "head": "weight"}
     safetensors.numpy.save_file(content, tmp_path / "in.safetensors", metadata)
-    value = pool.cluster.load(tmp_path / "in.safetensors", "model", tensors="numpy")
+    value = pool.cluster.load(tmp_path / "in.safetensors", "model", tensors="numpy", as_is=True)
     assert_same(found := pool.cluster.shared("model"), content | {"head": GRID})
     assert np.shares_memory(found["head"], found["weight"])
     assert value.nbytes < 2 * GRID.nbytes
     for tensors in ("numpy", "torch"):
-        pool.cluster.load(tmp_path / "in.safetensors", "model", tensors=tensors, replace=True)
+        pool.cluster.load(tmp_path / "in.safetensors", "model", tensors=tensors, replace=True, as_is=True)
         value.save(tmp_path / "out.safetensors")
         with safetensors.safe_open(tmp_path / "out.safetensors", "np") as saved:
             assert saved.metadata() == metadata
@@ -178,11 +177,12 @@ def test_parts_with_different_columns_lose_none(pool: Pool, tmp_path: Path) -> N
     assert pool.cluster.load(tmp_path, "t").open().to_pydict() == {"a": [1, 2**40], "b": [None, "x"]}
 
 
-def test_unknown_extension_type_is_loaded_as_its_storage(pool: Pool, tmp_path: Path) -> None:
+def test_unknown_extension_type_is_dropped_only_on_request(pool: Pool, tmp_path: Path) -> None:
     field = pa.field("shape", pa.binary(), metadata={"ARROW:extension:name": "other.wkb", "unit": "m"})
     write_stream(pa.table([[b"x"]], schema=pa.schema([field])), tmp_path / "t")
-    with pytest.warns(RuntimeWarning, match="'shape' is loaded as binary, without its extension type 'other.wkb'"):
-        found = pool.cluster.load(tmp_path / "t").open()
+    with pytest.raises(errors.BadArgument, match=r"'shape' would be binary, without its extension type 'other\.wkb'"):
+        pool.cluster.load(tmp_path / "t")
+    found = pool.cluster.load(tmp_path / "t", as_is=True).open()
     assert (found.to_pydict(), found.field(0).metadata) == ({"shape": [b"x"]}, {b"unit": b"m"})
 
 
@@ -421,8 +421,9 @@ def test_tensors_keep_their_type_and_bits(pool: Pool, tmp_path: Path, name: str)
     y[...] = tensor
     pool.cluster.share("state", {"a": tensor, "tied": tensor})
     pool.cluster.shared_values()["state"].save(path := tmp_path / "state.safetensors")
-    with pytest.warns(RuntimeWarning, match="'tied' names the tensor 'a'"):
-        loaded = pool.cluster.load(path, "loaded").open(copy=True)
+    with pytest.raises(errors.BadArgument, match="'tied' names the tensor 'a'"):
+        pool.cluster.load(path, "loaded")
+    loaded = pool.cluster.load(path, "loaded", as_is=True).open(copy=True)
     assert loaded["a"].data_ptr() == loaded["tied"].data_ptr()
     for found in (x.tensor(), y.tensor(), loaded["a"], load_file(path)["a"]):
         assert found.dtype == tensor.dtype

@@ -1,6 +1,7 @@
 """Which files of a folder are loaded, and what becomes of parts that differ."""
 
 import json
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ import safetensors.numpy
 
 from tests.process.arrays.places import Bucket, Folder
 from tests.process.arrays.test_loading import saved
+from tests.process.conftest import Pool
 from weft.errors import BadArgument
 
 pytestmark = pytest.mark.process
@@ -97,14 +99,40 @@ def test_incomplete_or_unsupported_folder_is_refused(place: Folder, files: dict[
         ({"a.parquet.bak": part(1)}, "a copy"),
         ({"_temporary/0/b.parquet": part(2)}, "rows may be missing"),
         ({"train-00000-of-00002.parquet": part(2)}, "only 1 of the 2 files"),
-        ({"b.parquet": part(2), "_metadata": summary("b.parquet")}, "a.parquet is loaded although"),
-        ({"zip=02134/b.parquet": part(2)}, "zip=02134 is loaded as 2134"),
+        ({"b.parquet": part(2), "_metadata": summary("b.parquet")}, "does not list a.parquet"),
         ({"b.parquet": frame([2], pd.RangeIndex(7, 8, name="id"))}, "index 'id'"),
     ],
 )
-def test_doubtful_table_loads_with_a_warning(place: Folder, files: dict[str, bytes], doubt: str) -> None:
-    with pytest.warns(RuntimeWarning, match=doubt):
-        assert place.load(folder(place, {"a.parquet": part(1)} | files))["v"][0].as_py() == 1
+def test_doubtful_table_loads_only_as_it_is(place: Folder, files: dict[str, bytes], doubt: str) -> None:
+    with pytest.raises(BadArgument, match=f"{doubt}.*as_is=True"):
+        place.load(path := folder(place, {"a.parquet": part(1)} | files))
+    assert place.load(path, as_is=True)["v"][0].as_py() == 1
+
+
+def test_command_names_its_own_option_for_a_doubtful_table(pool: Pool, tmp_path: Path) -> None:
+    (tmp_path / "train-00000-of-00002.parquet").write_bytes(part(1))
+    assert "pass --as-is" in pool.command("load", str(tmp_path), "t").output
+    assert pool.command("load", "--as-is", str(tmp_path), "t").exit_code == 0
+
+
+def int96(values: Any) -> bytes:
+    options = {"use_deprecated_int96_timestamps": True, "store_schema": False}
+    return saved(lambda file: pq.write_table(pa.table({"v": values}), file, **options))
+
+
+@only_local
+@pytest.mark.parametrize("nest", [lambda one: one, lambda one: [{"at": one}]], ids=["plain", "nested"])
+def test_int96_timestamps_keep_their_years(place: Folder, nest: Any) -> None:
+    times = list(map(nest, [datetime(2021, 6, 9), None, datetime(9999, 12, 31), datetime(1, 1, 1)]))
+    assert place.load(folder(place, {"a": int96(times[:2]), "b": int96(times[2:])}))["v"].to_pylist() == times
+
+
+@only_local
+def test_int96_timestamps_keep_their_nanoseconds_or_are_refused(place: Folder) -> None:
+    exact = pa.array([1_600_000_000_123_456_789], pa.timestamp("ns"))
+    assert place.load(folder(place, {"a": int96(exact)}))["v"].chunk(0).equals(exact)
+    with pytest.raises(BadArgument, match="nanoseconds would be dropped"):
+        place.load(folder(place, {"b": int96([datetime(9999, 12, 31)])}))
 
 
 @only_local
@@ -115,9 +143,16 @@ def test_model_is_chosen_in_the_order_of_transformers(place: Folder) -> None:
     assert load({f"{name}.safetensors": shard(name) for name in "ab"}) == ["a", "b"]
     assert load({"model.safetensors.index.fp16.json": index(a="a.safetensors")}) == ["a"]
     assert load({"model.safetensors.index.json": index(b="b.safetensors")}) == ["b"]
-    with pytest.warns(RuntimeWarning, match=r"only model\.safetensors is loaded"):
-        assert load({"model.safetensors": shard("c")}) == ["c"]
+    with pytest.raises(BadArgument, match=r"only model\.safetensors would be loaded"):
+        load({"model.safetensors": shard("c")})
+    assert list(place.load(folder(place, {}), as_is=True)) == ["c"]
     assert load({"config.json": b'{"transformers_weights": "a.safetensors"}'}) == ["a"]
+
+
+@only_local
+def test_variant_beside_a_model_is_no_doubt(place: Folder) -> None:
+    files = {"model.safetensors": shard("a"), "model.fp16.safetensors": shard("b")}
+    assert list(place.load(folder(place, files))) == ["a"]
 
 
 @only_local
@@ -125,11 +160,13 @@ def test_model_is_chosen_in_the_order_of_transformers(place: Folder) -> None:
     ("texts", "values"),
     [
         (["007", "02134", "07"], ["007", "02134", "07"]),
-        (["01", "12", "__HIVE_DEFAULT_PARTITION__"], [1, 12, None]),
+        (["01", "12", "__HIVE_DEFAULT_PARTITION__"], ["01", "12", None]),
+        (["1", "12", "__HIVE_DEFAULT_PARTITION__"], [1, 12, None]),
+        (["00501"], ["00501"]),
         (["", "a%3Db"], ["", "a=b"]),
     ],
 )
-def test_partition_keys_stay_distinct(place: Folder, texts: list[str], values: list[Any]) -> None:
+def test_partition_keys_keep_their_leading_zeros(place: Folder, texts: list[str], values: list[Any]) -> None:
     table = place.load(folder(place, {f"k={text}/a.parquet": part(1) for text in texts}))
     assert table["k"].to_pylist() == values
     assert table.to_pandas()["k"].isna().sum() == values.count(None)

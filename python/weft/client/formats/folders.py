@@ -2,16 +2,16 @@
 
 import json
 import re
-import warnings
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Final
 
+from weft.client.formats.doubts import Doubt
 from weft.client.formats.location import Files, Location
 from weft.client.formats.recognition import Format, UnsupportedFormatError, format_of
 from weft.client.formats.safetensors import read_weight_map
-from weft.client.formats.table_logs import current_parts
+from weft.client.formats.table_logs import current_parts, enclosing_table, is_delta_table
 
 INDEX_SUFFIX: Final = re.compile(r"\.safetensors(\.\w+)?\.index(\.\w+)?\.json$")
 """It may include a variant, such as `fp16`."""
@@ -19,6 +19,7 @@ _DEFAULT_WEIGHTS: Final = [
     f"{stem}.safetensors{index}" for stem in ("model", "diffusion_pytorch_model") for index in ("", ".index.json")
 ]
 """In the order in which Transformers and Diffusers look for them."""
+_VARIANT_SUFFIX: Final = r"\.(\w+(-\d+-of-\d+)?\.safetensors|safetensors\.(\w+\.index|index\.\w+)\.json)"
 _NUMBERED: Final = re.compile(r"(?P<stem>.*?)(?P<number>\d+)-of-(?P<count>\d+)[^/]*")
 _HIDDEN: Final = re.compile(r"(^|/)(\.|_(?![^/]*=[^/]*/))")
 """As in Spark, a partition's folder is visible even if its key begins with an underscore."""
@@ -28,20 +29,24 @@ _NOT_DATA: Final = re.compile(
 )
 
 
-def choose_files(folder: Location) -> tuple[Format, Files]:
-    """Raises ValueError if the folder has no complete model or table. Warns if the choice is in doubt."""
+def choose_files(folder: Location, doubt: Doubt) -> tuple[Format, Files]:
+    """Raises ValueError if the folder has no complete model or table. A Delta Lake table has all its files."""
     files = folder.files()
     if not files.keys().isdisjoint(("zarr.json", ".zarray", ".zgroup")):
         raise ValueError("it is a zarr store; open it with zarr, and pass an array to array(name, data=...)")
+    if is_delta_table(files):
+        return "delta", files
     visible = {name: file for name, file in files.items() if not _HIDDEN.search(name)}
-    if weights := _model_files(folder, visible):
+    if weights := _model_files(visible, doubt):
         return "index" if weights[0].endswith(".json") else "safetensors", {name: files[name] for name in weights}
-    parts = current_parts(files, _table_files(folder, visible))
-    _check_table(folder, files, parts)
+    parts = current_parts(files, _table_files(visible, doubt))
+    if (title := enclosing_table(folder, files)) is not None:
+        doubt(f"it is a part of a {title} table, whose log says which of its rows are deleted; load the whole table")
+    _check_table(files, parts, doubt)
     return "parquet", parts
 
 
-def _model_files(folder: Location, files: Files) -> list[str]:
+def _model_files(files: Files, doubt: Doubt) -> list[str]:
     """One index, or safetensors files. Subfolders hold other models or checkpoints."""
     indices = [name for name in files if "/" not in name and INDEX_SUFFIX.search(name)]
     shards = [name for name in files if "/" not in name and name.endswith(".safetensors")]
@@ -53,8 +58,10 @@ def _model_files(folder: Location, files: Files) -> list[str]:
     if default in shards:
         if (index := f"{default}.index.json") in files and default in read_weight_map(files[index]).values():
             return [index]
-        if others := [name for name in indices + shards if name != default]:
-            _warn(folder, f"only {default} is loaded, and not {others[0]}; pass a file's path to choose")
+        # A variant, such as `model.fp16.safetensors`, has the same weights in another precision.
+        variant = re.compile(default.partition(".")[0] + _VARIANT_SUFFIX)
+        if others := [name for name in indices + shards if name != default and not variant.fullmatch(name)]:
+            doubt(f"only {default} would be loaded, and not {others[0]}; pass a file's path to choose")
     if default is not None:
         return [default]
     if len(indices) > 1:
@@ -74,7 +81,7 @@ def _configured_weights(files: Files) -> str | None:
     return None
 
 
-def _table_files(folder: Location, files: Files) -> Files:
+def _table_files(files: Files, doubt: Doubt) -> Files:
     """The Parquet files, whatever their names."""
     causes = {name: cause for name, file in files.items() if (cause := _why_no_part(file))}
     parts = {name: file for name, file in files.items() if name not in causes}
@@ -88,7 +95,7 @@ def _table_files(folder: Location, files: Files) -> Files:
     if damaged := [name for name in skipped if PurePosixPath(name).suffix in suffixes]:
         raise ValueError(f"{damaged[0]} is named like a part, but is not a Parquet file; copy it again, or remove it")
     if skipped:
-        _warn(folder, f"files that are not Parquet are skipped ({skipped[0]}: {causes[skipped[0]]})")
+        doubt(f"files that are not Parquet would be skipped ({skipped[0]}: {causes[skipped[0]]}); move them away")
     return parts
 
 
@@ -101,7 +108,7 @@ def _why_no_part(file: Location) -> str | None:
     return "pass its own path to load()"
 
 
-def _check_table(folder: Location, files: Files, parts: Files) -> None:
+def _check_table(files: Files, parts: Files, doubt: Doubt) -> None:
     """Look for signs that the parts are not exactly those of the table."""
     if "_metadata" in files and not _why_no_part(files["_metadata"]):
         from weft.client.formats.tables import listed_parts
@@ -110,13 +117,13 @@ def _check_table(folder: Location, files: Files, parts: Files) -> None:
         if missing := listed - parts.keys():
             raise ValueError(f"its _metadata lists {min(missing)}, which is missing; restore that, or remove _metadata")
         if listed and (extra := parts.keys() - listed):
-            _warn(folder, f"{min(extra)} is loaded although _metadata does not list it; remove it if it is outdated")
+            doubt(f"its _metadata does not list {min(extra)}; remove the one that is outdated")
     if gap := _numbering_gap(parts):
-        _warn(folder, f"{gap}; download the rest for the whole table")
+        doubt(f"{gap}; download the rest for the whole table")
     if copies := [name for name in parts if name.rpartition(".")[0] in parts]:
-        _warn(folder, f"{copies[0]} is loaded as a part; remove it if it is a copy of another")
-    if any(name.startswith("_temporary/") for name in files):
-        _warn(folder, "a job has left files in _temporary, so rows may be missing; load it when the job has succeeded")
+        doubt(f"{copies[0]} is named like a copy of another part; remove it")
+    if any("/_temporary/" in f"/{name}" for name in files):
+        doubt("a job has left files in _temporary, so rows may be missing; load it when the job has succeeded")
 
 
 def _numbering_gap(names: Collection[str]) -> str | None:
@@ -128,7 +135,3 @@ def _numbering_gap(names: Collection[str]) -> str | None:
         if len(numbers) < int(count):
             return f"it has only {len(numbers)} of the {int(count)} files {stem}*-of-{count}"
     return None
-
-
-def _warn(folder: Location, message: str) -> None:
-    warnings.warn(f"{folder}: {message}", RuntimeWarning, stacklevel=1)

@@ -76,6 +76,23 @@ class Location:
                 path += query
         return replace(self, path=path)
 
+    @property
+    def parent(self) -> "Location":
+        """The folder above."""
+        return replace(self, path=posixpath.dirname(self._without_query().rstrip("/")))
+
+    def child(self, name: str) -> "Location":
+        """A file or folder in this folder."""
+        return replace(self, path=posixpath.join(self._without_query(), name))
+
+    def resolved(self) -> "Location":
+        """On this machine, the absolute path without links."""
+        return replace(self, path=os.path.realpath(self.path)) if self.filesystem is None else self
+
+    def exists(self) -> bool:
+        """Whether it is a file or a folder."""
+        return Path(self.path).exists() if self.filesystem is None else bool(self.filesystem.exists(self.path))
+
     def forget_listings(self) -> None:
         """Make changes by other clients visible. fsspec caches listings for the life of the process."""
         filesystem = self.filesystem

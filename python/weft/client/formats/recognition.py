@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 from weft.client.formats.location import Location
 
-Format = Literal["npy", "npz", "parquet", "ipc", "safetensors", "index"]
+Format = Literal["npy", "npz", "parquet", "delta", "ipc", "safetensors", "index"]
 
 # A safetensors file begins with a length, which may look like any other format's signature.
 _BEGINNINGS: Final[dict[bytes, Format]] = {

@@ -5,7 +5,6 @@ The format's own library maps a local file, and writes from local memory: see de
 
 import json
 import os
-import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -16,6 +15,7 @@ import msgspec
 import numpy as np
 
 from weft.client.formats.blocks import Block, BlockSource, Shape, read_blocks
+from weft.client.formats.doubts import Doubt
 from weft.client.formats.element_types import numpy_dtype
 from weft.client.formats.location import Location, check_size, read_bytes
 from weft.client.formats.npy import read_block, write_elements
@@ -79,8 +79,9 @@ def read_weight_map(index: Location) -> dict[str, str]:
 class TensorReader(ExitStack):
     """Reads the shards of a model. Only one is open at a time, because fsspec buffers megabytes for each."""
 
-    def __init__(self, *, as_torch: bool) -> None:
+    def __init__(self, doubt: Doubt, *, as_torch: bool) -> None:
         super().__init__()
+        self._doubt = doubt
         self._as_torch = as_torch
         self._opened: tuple[Location, BinaryIO] | None = None
 
@@ -106,11 +107,10 @@ class TensorReader(ExitStack):
             by_name, metadata = by_name | found.by_name, metadata | found.metadata
         ties = _ties(Tensors(by_name, metadata))
         if doubtful := [name for name, kept in ties.items() if name.rpartition(".")[2] != kept.rpartition(".")[2]]:
-            message = (
-                f"{shards[0]}: the metadata {doubtful[0]!r} names the tensor {ties[doubtful[0]]!r}, so it is also "
-                "loaded as a tied tensor; if it is only a note, ignore that key"
+            self._doubt(
+                f"the metadata {doubtful[0]!r} names the tensor {ties[doubtful[0]]!r}, and would be loaded as a tied "
+                "tensor; remove that key if it is only a note"
             )
-            warnings.warn(message, RuntimeWarning, stacklevel=1)
         return Tensors(by_name | {name: by_name[kept] for name, kept in ties.items()}, metadata)
 
     def _read_shard(self, shard: Location) -> Tensors:

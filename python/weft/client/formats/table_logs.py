@@ -1,25 +1,25 @@
 """Finds the current Parquet files of a table with a transaction log, whose folder also keeps outdated ones.
 
-The logs of Delta Lake and of Spark's streaming sink are replayed. Those of Iceberg and Hudi need Avro, so such a table
-is accepted only if all of its files are current.
+The log of Spark's streaming sink is replayed. Those of Iceberg and Hudi need Avro, so such a table is accepted only if
+all of its files are current. `delta` reads Delta Lake tables.
 """
 
 import gzip
 import json
 import posixpath
 import re
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final
 from urllib.parse import unquote
 
 from weft.client.formats.location import Files, Location
 
+DELTA_LOG: Final = "_delta_log"
 _ICEBERG_METADATA: Final = re.compile(r"metadata/v?(?P<version>\d+)(-[^/]*|\.gz)?\.metadata\.json")
 _LOG: Final = re.compile(
     rf"(?P<root>(.*?/)??)((?P<kind>_delta_log|\.hoodie|_spark_metadata)/.*|{_ICEBERG_METADATA.pattern})"
 )
-_DELTA_COMMIT: Final = re.compile(r"_delta_log/(?P<version>\d+)\.json")
-_DELTA_CHECKPOINT: Final = re.compile(r"_delta_log/(?P<version>\d+)\.checkpoint(\.\d+\.(?P<count>\d+))?\.parquet")
 _SPARK_BATCH: Final = re.compile(r"_spark_metadata/(?P<version>\d+)(?P<is_compact>\.compact)?")
 _HUDI_PART: Final = re.compile(r"(?P<group>.*)_[\d-]+_(?P<instant>\d+)\.parquet")
 _HUDI_INSTANT: Final = re.compile(r"\.hoodie/(timeline/)?(?P<instant>\d+)(_\d+)?\.(?P<action>.*)")
@@ -54,49 +54,33 @@ def current_parts(files: Files, parts: Files) -> Files:
     return parts
 
 
-def _delta_parts(files: Files, _: Files) -> set[str]:
-    current: dict[str, Any] = {}
-    settings = {}
-    for actions in _delta_versions(files):
-        # One version may remove a file, and add it again with another deletion vector.
-        for removed in (action["remove"] for action in actions if action.get("remove")):
-            current.pop(unquote(removed["path"]), None)
-        for action in actions:
-            if added := action.get("add"):
-                current[unquote(added["path"])] = added.get("deletionVector")
-            elif metadata := action.get("metaData"):
-                settings = dict(metadata.get("configuration") or {})
-    if any(vector and vector.get("cardinality") for vector in current.values()):
-        raise _UnsupportedError("has deletion vectors")
-    if settings.get("delta.columnMapping.mode", "none") != "none":
-        raise _UnsupportedError("has column mapping")
-    return set(current)
+def is_delta_table(files: Files) -> bool:
+    """Whether these are the files of a Delta Lake table."""
+    return any(name.startswith(f"{DELTA_LOG}/") for name in files)
 
 
-def _delta_versions(files: Files) -> Iterator[list[dict[str, Any]]]:
-    """The actions of the newest complete checkpoint, and of each later commit."""
-    commits = {int(found["version"]): found[0] for found in map(_DELTA_COMMIT.fullmatch, files) if found}
-    checkpoints: dict[tuple[int, int], list[str]] = {}
-    for found in filter(None, map(_DELTA_CHECKPOINT.fullmatch, files)):
-        checkpoints.setdefault((int(found["version"]), int(found["count"] or 1)), []).append(found[0])
-    start, count = max((key for key, names in checkpoints.items() if len(names) == key[1]), default=(-1, 0))
-    if count:
-        yield [action for name in checkpoints[start, count] for action in _checkpoint_actions(files[name])]
-    for version in range(start + 1, max(commits, default=start) + 1):
-        if version not in commits:
-            raise _UnsupportedError(f"lacks version {version} of its log")
-        yield [json.loads(line) for line in _content(files[commits[version]]).splitlines() if line.strip()]
+def enclosing_table(folder: Location, files: Files) -> str | None:
+    """The kind of table with a log of which a folder is a partition, or the folder of data files."""
+    if any(found and not found["root"] for found in map(_LOG.fullmatch, files)):
+        return None
+    if any(name.startswith(".hoodie_partition_metadata") for name in files):
+        return "Hudi"
+    root = folder.resolved()
+    is_partition = "=" in root.name
+    while "=" in root.name:
+        root = root.parent
+    # A reader of a bucket may have access only to its partition.
+    with suppress(PermissionError):
+        for kind, (title, _) in _READERS.items():
+            if is_partition and kind is not None and root.child(kind).exists():
+                return title
+        if root.name == "data" and (metadata := root.parent.child("metadata")).exists() and metadata.is_folder():
+            return "Iceberg" if any(_LOG.fullmatch(f"metadata/{name}") for name in metadata.files()) else None
+    return None
 
 
-def _checkpoint_actions(checkpoint: Location) -> list[dict[str, Any]]:
-    import pyarrow.parquet as pq
-
-    with checkpoint.open() as file:
-        columns = ["add.path", "add.deletionVector", "metaData.configuration", "sidecar.path"]
-        actions: list[dict[str, Any]] = pq.ParquetFile(file).read(columns, use_threads=False).to_pylist()
-    if any(action.get("sidecar") for action in actions):
-        raise _UnsupportedError("has a checkpoint with sidecar files")
-    return actions
+def _delta_parts(_files: Files, _parts: Files) -> set[str]:
+    raise ValueError("it has a Delta Lake table in a subfolder; load that table by its own path")
 
 
 def _spark_parts(files: Files, parts: Files) -> set[str]:
@@ -150,7 +134,7 @@ def _content(location: Location) -> bytes:
 
 
 _READERS: Final[Mapping[str | None, tuple[str, Callable[[Files, Files], set[str]]]]] = {
-    "_delta_log": ("Delta Lake", _delta_parts),
+    DELTA_LOG: ("Delta Lake", _delta_parts),
     "_spark_metadata": ("Spark", _spark_parts),
     ".hoodie": ("Hudi", _hudi_parts),
     None: ("Iceberg", _iceberg_parts),

@@ -1,8 +1,6 @@
 """The one schema of a table whose parts or chunks differ."""
 
 import json
-import re
-import warnings
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -23,22 +21,13 @@ def partition_columns(paths: Iterable[str]) -> dict[str, Any]:
     }
 
 
-def typed_keys(name: str, texts: Any) -> Any:
-    """A partition column as pyarrow infers it, except that distinct keys stay distinct."""
-    distinct = texts.drop_null().unique()
+def typed_keys(texts: Any) -> Any:
+    """A partition column as pyarrow infers it, except that a key such as `007` stays a string."""
     try:
-        numbers = distinct.cast(pa.int32())
+        numbers = texts.cast(pa.int32())
     except pa.ArrowInvalid:
         return texts.dictionary_encode()
-    if len(numbers.unique()) < len(distinct):
-        return texts.dictionary_encode()
-    for text, number in zip(distinct.to_pylist(), numbers.to_pylist(), strict=True):
-        # Months, days and hours are usually padded to two digits.
-        if text != str(number) and not re.fullmatch(r"0\d", text):
-            message = f"the partition {name}={text} is loaded as {number}; to keep the text, store it in the parts too"
-            warnings.warn(message, RuntimeWarning, stacklevel=1)
-            break
-    return texts.cast(pa.int32()).dictionary_encode()
+    return (numbers if numbers.cast(pa.string()).equals(texts) else texts).dictionary_encode()
 
 
 def common_schema(schemas: Sequence[Any]) -> Any:
@@ -75,16 +64,13 @@ def with_pandas_types(schema: Any, parts: Sequence[Any]) -> Any:
     return schema.with_metadata(schema.metadata | {b"pandas": json.dumps(metadata | {"columns": [*columns.values()]})})
 
 
-def warn_of_lost_index(parts: Sequence[Any]) -> None:
-    """pandas stores an index of evenly spaced integers only in the metadata, which describes one part."""
+def lost_index(parts: Sequence[Any]) -> str | None:
+    """The name of an index of evenly spaced integers. pandas has it only in the metadata, which describes one part."""
     for part in parts if len(parts) > 1 else ():
         for index in (part.pandas_metadata or {}).get("index_columns", []):
             if isinstance(index, dict) and index.get("name") is not None:
-                message = (
-                    f"the pandas index {index['name']!r} is not a column; write the parts with index=True to keep it"
-                )
-                warnings.warn(message, RuntimeWarning, stacklevel=1)
-                return
+                return str(index["name"])
+    return None
 
 
 def with_wide_indices(table: Any) -> Any:

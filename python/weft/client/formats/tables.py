@@ -8,14 +8,16 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from weft.client.formats import blocks
+from weft.client.formats.doubts import Doubt
+from weft.client.formats.int96 import Unit, int96_columns, int96_unit
 from weft.client.formats.location import Location, WriteOnlyFile
 from weft.client.formats.recognition import UnsupportedFormatError, format_of
 from weft.client.formats.table_schemas import (
     common_schema,
+    lost_index,
     parquet_schema,
     partition_columns,
     typed_keys,
-    warn_of_lost_index,
     with_pandas_types,
     with_wide_indices,
 )
@@ -40,27 +42,51 @@ class TableSource(NamedTuple):
     chunks: Callable[[], Iterator[Any]]
 
 
-def read_parquet(parts: Mapping[str, Location]) -> TableSource:
+def read_parquet(parts: Mapping[str, Location], doubt: Doubt) -> TableSource:
     """The rows of all parts. Folders named `key=value` in their relative paths add columns; missing ones are null."""
-    schemas = [_footer(name, part).schema_arrow for name, part in parts.items()]
+    schemas, with_int96 = [], []
+    for name, part in parts.items():
+        footer = _footer(name, part, "ns")
+        schemas.append(footer.schema_arrow)
+        if int96_columns(footer):
+            with_int96.append(part)
+    if (unit := int96_unit(with_int96, doubt)) != "ns":
+        schemas = [_footer(name, part, unit).schema_arrow for name, part in parts.items()]
     schema, keys = common_schema(schemas), partition_columns(parts)
     for name in [name for name in keys if name not in schema.names]:
-        keys[name] = typed_keys(name, keys[name])
+        keys[name] = typed_keys(keys[name])
         schema = schema.append(pa.field(name, keys[name].type))
     schema = with_pandas_types(schema, schemas)
-    warn_of_lost_index(schemas)
+    if (index := lost_index(schemas)) is not None:
+        doubt(f"the pandas index {index!r} is not a column, and would be lost; write the parts with index=True")
 
     def batches() -> Iterator[Any]:
         for number, part in enumerate(parts.values()):
             constants = {name: column.slice(number, 1) for name, column in keys.items()}
-            yield from (_conformed(batch, schema, constants) for batch in _parquet_batches(part, schemas[number]))
+            for batch in _parquet_batches(part, schemas[number], unit):
+                yield _conformed(batch, schema, constants)
+
+    return TableSource(schema, lambda: _chunks(batches(), schema))
+
+
+def read_declared(parts: Mapping[str, Location], schema: Any, keys: Mapping[str, Any]) -> TableSource:
+    """The rows of a table whose log declares its schema, in microseconds, and each part's partition `keys`."""
+    schemas = [_footer(name, part, "us").schema_arrow for name, part in parts.items()]
+
+    def batches() -> Iterator[Any]:
+        for number, part in enumerate(parts.values()):
+            constants = {name: column.slice(number, 1) for name, column in keys.items()}
+            for batch in _parquet_batches(part, schemas[number], "us"):
+                yield _conformed(
+                    batch.select([one for one in batch.schema.names if one not in keys]), schema, constants
+                )
 
     return TableSource(schema, lambda: _chunks(batches(), schema))
 
 
 def listed_parts(summary: Location) -> set[str]:
     """The relative paths in a `_metadata` file, which Dask and Spark can write."""
-    metadata = _footer(summary.name, summary).metadata
+    metadata = _footer(summary.name, summary, "ns").metadata
     groups = map(metadata.row_group, range(metadata.num_row_groups))
     return {group.column(0).file_path for group in groups if group.num_columns} - {""}
 
@@ -119,10 +145,10 @@ def _ipc_reader(file: Any) -> Any:
         raise ValueError(f"the Arrow file is truncated or damaged: {error}") from None
 
 
-def _footer(name: str, part: Location) -> Any:
+def _footer(name: str, part: Location, unit: Unit) -> Any:
     with part.open() as file:
         try:
-            return pq.ParquetFile(file)
+            return pq.ParquetFile(file, coerce_int96_timestamp_unit=unit)
         except pa.ArrowInvalid as error:
             damage = f"it is truncated or damaged ({error}); copy it again"
     try:
@@ -132,9 +158,15 @@ def _footer(name: str, part: Location) -> Any:
     raise ValueError(f"{name}: {cause}")
 
 
-def _parquet_batches(part: Location, schema: Any) -> Iterator[Any]:
+def _parquet_batches(part: Location, schema: Any, unit: Unit) -> Iterator[Any]:
     with part.open() as file:
-        reader = pq.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False, page_checksum_verification=True)
+        reader = pq.ParquetFile(
+            file,
+            buffer_size=_BUFFER_BYTES,
+            pre_buffer=False,
+            page_checksum_verification=True,
+            coerce_int96_timestamp_unit=unit,
+        )
         if not reader.schema_arrow.equals(schema):
             raise ValueError(f"{part.name} has changed while it was read; load it again")
         # Encoded sizes miss the expansion of dictionaries, and a sample misses later rows.

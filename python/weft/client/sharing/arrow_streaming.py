@@ -3,7 +3,6 @@
 A region's size is fixed when it is created, and only decoding tells a column's. So the source is read twice.
 """
 
-import warnings
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
@@ -13,6 +12,7 @@ import pyarrow as pa
 from weft.client.arrays.copying import progress
 from weft.client.arrays.staging import Replaces, staged
 from weft.client.formats.blocks import prefetched
+from weft.client.formats.doubts import Doubt
 from weft.client.formats.location import WriteOnlyFile
 from weft.client.formats.tables import TableSource
 from weft.client.session import Session
@@ -23,9 +23,11 @@ from weft.model.array import ArrayDescription
 from weft.model.region import Replicas
 
 
-def store_table(session: Session, name: str, source: TableSource, replicas: Replicas, replaces: Replaces) -> None:
+def store_table(
+    session: Session, name: str, source: TableSource, replicas: Replicas, replaces: Replaces, doubt: Doubt
+) -> None:
     """Raises ValueError if the source cannot be shared, or changes meanwhile."""
-    fields = list(map(_without_unknown_extension, source.schema))
+    fields = [_without_unknown_extension(field, doubt) for field in source.schema]
     source = source._replace(schema=pa.schema(fields, source.schema.metadata))
     if (extension := unsafe_extension(source.schema.serialize())) is not None:
         raise ValueError(f"it has the Arrow extension type {extension!r}, which may run code; store plain columns")
@@ -55,14 +57,16 @@ def store_table(session: Session, name: str, source: TableSource, replicas: Repl
             raise ValueError("it has changed while it was read; load it again")
 
 
-def _without_unknown_extension(field: Any) -> Any:
+def _without_unknown_extension(field: Any, doubt: Doubt) -> Any:
     """A type that is not registered here has been read as its storage type, and only metadata names it."""
     name = (field.metadata or {}).get(b"ARROW:extension:name")
     if name is None or unsafe_extension(pa.schema([field]).serialize()) is None:
         return field
     dropped = name.decode(errors="replace")
-    message = f"the column {field.name!r} is loaded as {field.type}, without its extension type {dropped!r}"
-    warnings.warn(message, RuntimeWarning, stacklevel=1)
+    doubt(
+        f"the column {field.name!r} would be {field.type}, without its extension type {dropped!r}; read it with its "
+        "own library and pass it to share()"
+    )
     return field.with_metadata(
         {key: text for key, text in field.metadata.items() if not key.startswith(b"ARROW:extension:")}
     )

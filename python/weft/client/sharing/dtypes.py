@@ -5,17 +5,17 @@ from typing import Any
 import numpy as np
 
 from weft.client.formats.element_types import with_field_types
-from weft.client.sharing.stored_form import Bytes, Packer
+from weft.client.sharing.stored_form import Bytes
 
 
-def extras_of(dtype: np.dtype[Any], packer: Packer) -> dict[str, Any]:
+def extras_of(dtype: np.dtype[Any]) -> dict[str, Any]:
     """The metadata and flags of a dtype and of its fields. Most have none."""
     dtype = dtype.base
     extras = {
-        "metadata": packer.storable(dict(dtype.metadata or {}), "a dtype's metadata"),
+        "metadata": dict(dtype.metadata or {}),
         "is_aligned": dtype.isalignedstruct,
         "is_record": dtype.type is np.record,
-        "fields": {name: found for name in dtype.names or () if (found := extras_of(dtype[name], packer))},
+        "fields": {name: found for name in dtype.names or () if (found := extras_of(dtype[name]))},
     }
     return {name: item for name, item in extras.items() if item}
 

@@ -8,7 +8,6 @@ first part, and its length.
 
 import re
 import struct
-import warnings
 from collections.abc import Callable, Hashable
 from typing import Any, Final, NamedTuple
 
@@ -71,22 +70,6 @@ class Packer:
         """
         state = {name: item for name, item in state.items() if item}
         return ["state", library, node, self.node(state)] if state else node
-
-    def storable(self, items: dict[str, Any], owner: str) -> dict[str, Any]:
-        """Those attributes or metadata that can be stored without a pickle. Warns of the others."""
-        kept = {}
-        for name, item in items.items():
-            trial = Packer(self._node_of, allow_pickle=False)
-            trial._open = self._open
-            try:
-                trial.node(item)
-                kept[name] = item
-            except (TypeError, CyclicValueError, RecursionError):
-                message = (
-                    f"{name!r} of {owner} is not shared, because it is of type {type(item).__qualname__}; convert it"
-                )
-                warnings.warn(message, RuntimeWarning, stacklevel=1)
-        return kept
 
     def part(self, size_bytes: int, produce: Callable[[Write], object], key: Hashable = None) -> list[int]:
         """Add a part, and return how a node names it. Parts of the same `key` are stored once.

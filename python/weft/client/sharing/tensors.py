@@ -27,8 +27,7 @@ def pack(value: Any, packer: Packer) -> Node:
     view = (value.device, value.data_ptr(), value.dtype, value.shape, value.stride(), value.is_conj(), value.is_neg())
     part = packer.part(value.numel() * value.element_size(), produce, view if value.data_ptr() else None)
     node = ["torch.Tensor", str(value.dtype).removeprefix("torch."), list(value.shape), part]
-    attributes = packer.storable(vars(value), "a tensor")
-    return packer.with_state("torch", node, names=any(names) and names, attributes=attributes)
+    return packer.with_state("torch", node, names=any(names) and names, attributes=vars(value))
 
 
 def unpack(node: Node, unpacker: Unpacker) -> Any:

@@ -6,7 +6,6 @@ function, so reading one runs no code of its writer's choice, except for a pickl
 
 import pickle
 import sys
-import warnings
 from collections import OrderedDict
 from collections.abc import Callable
 from datetime import date
@@ -123,16 +122,12 @@ def _pack(value: Any, packer: Packer) -> Node:
     if kind in _MAPPINGS.values():
         node = [kind.__name__, list(map(packer.node, value)), list(map(packer.node, value.values()))]
         # PyTorch keeps the versions of a model's layers in an attribute of its `state_dict()`.
-        attributes = packer.storable(vars(value), "an OrderedDict") if kind is OrderedDict else None
-        return packer.with_state("python", node, attributes=attributes)
+        return packer.with_state("python", node, attributes=vars(value) if kind is OrderedDict else None)
     if kind in (np.str_, np.bytes_) and len(value) != len(np.asarray(value)[()]):
         # An array would drop the trailing NULs.
         text = value.tobytes() if kind is np.bytes_ else "".join(value)
         return packer.with_state("python", packer.node(text), is_numpy=True)
-    if isinstance(value, np.generic) and (kind.__module__ in _SCALAR_MODULES or not packer.allow_pickle):
-        if kind.__module__ not in _SCALAR_MODULES:
-            message = f"a value of type {kind.__qualname__} is shared as a plain NumPy scalar; convert it"
-            warnings.warn(message, RuntimeWarning, stacklevel=1)
+    if isinstance(value, np.generic) and kind.__module__ in _SCALAR_MODULES:
         return ["scalar", _pack_array(np.asarray(value), packer)]
     # Mapped files and regions hold nothing but their elements.
     if kind in (np.ndarray, np.memmap) or (isinstance(value, np.ndarray) and kind.__module__.startswith("weft.")):
@@ -156,7 +151,7 @@ def _pack_array(array: np.ndarray[Any, Any], packer: Packer) -> Node:
     # Tied weights are several arrays of the same elements.
     view = (array.ctypes.data, descr, array.shape, array.strides) if array.size else None
     node = ["ndarray", descr, list(array.shape), packer.part(array.nbytes, produce, view)]
-    return packer.with_state("python", node, dtype=extras_of(array.dtype, packer))
+    return packer.with_state("python", node, dtype=extras_of(array.dtype))
 
 
 def _restore(value: Any, state: dict[str, Any]) -> Any:

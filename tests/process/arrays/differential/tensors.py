@@ -2,7 +2,6 @@
 
 import json
 import math
-import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from random import Random
@@ -68,7 +67,6 @@ def compare_transformers(random: Random, place: Folder) -> None:
         random.choice(shards).unlink()
         if len(variants) == 1 and random.random() < 0.5:
             next(folder.glob("*.index*")).unlink()
-    warnings.filterwarnings("ignore", ".*only model.safetensors is loaded")
     try:
         expected = GPT2LMHeadModel.from_pretrained(folder, variant=None if None in variants else "fp16")
     except OSError:
@@ -76,7 +74,8 @@ def compare_transformers(random: Random, place: Folder) -> None:
             place.load(folder, "torch")
         return
     # Transformers restores ties from the configuration, and `named_parameters` omits them.
-    torch.testing.assert_close(place.load(folder, "torch"), dict(expected.named_parameters()), rtol=0, atol=0)
+    found = place.load(folder, "torch", as_is=len(variants) > 1)
+    torch.testing.assert_close(found, dict(expected.named_parameters()), rtol=0, atol=0)
     expected.config.save_pretrained(saved := place.save("out/model.safetensors").parent)
     again = GPT2LMHeadModel.from_pretrained(saved)
     torch.testing.assert_close(again.state_dict(), expected.state_dict(), rtol=0, atol=0)
