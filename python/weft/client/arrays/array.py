@@ -22,6 +22,7 @@ from weft.client.arrays.local_view import local_view
 from weft.client.arrays.lost_writes import refuse_if_written
 from weft.client.arrays.reductions import ArrayReductions
 from weft.client.arrays.spans import is_dense_mask
+from weft.client.fixed_attributes import FixedAttributes
 from weft.client.formats.blocks import BlockSource, Index, bytes_of, read_blocks
 from weft.client.formats.element_types import as_tensor, dtype_of
 from weft.client.formats.location import Location, PathOrUrl
@@ -35,7 +36,7 @@ from weft.model.errors import BadArgument, RegionNotFound
 from weft.model.sizes import format_size
 
 
-class Array(ArrayReductions):
+class Array(ArrayReductions, FixedAttributes):
     """An array in the cluster's memory, indexed like a NumPy array. Returned by `Cluster.array`.
 
     `x[index]` returns a copy, and `x[index] = value` returns when every replica has the bytes. Any number of threads

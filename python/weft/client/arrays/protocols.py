@@ -13,7 +13,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from weft.client.arrays.comparisons import PREDICATES, compare_in_blocks
-from weft.client.fixed_attributes import FixedAttributes
 from weft.client.formats.blocks import Index
 
 _ITERATED_BYTES: Final = 4 << 20
@@ -89,7 +88,7 @@ class _OnlyOnClass:
         return self._method
 
 
-class ArrayProtocols(FixedAttributes, ABC):
+class ArrayProtocols(ABC):
     """The operators and conversions of `Array`. Arithmetic reads all elements, and in place it writes them."""
 
     @property
