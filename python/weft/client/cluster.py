@@ -214,7 +214,7 @@ class Cluster(Session):
 
         - A column has the widest type of all parts, and is null where a part lacks it.
         - Folders named `key=value` add a column to the parts that lack it. It holds integers if the values are 32-bit
-          integers without leading zeros, and otherwise strings.
+          integers, and otherwise strings. Leading zeros make it strings, except in a part of a date, as in `month=01`.
         - A Delta Lake table has the columns and rows that `deltalake` reads, which is the extra `delta`. Deletion
           vectors and column mapping are refused.
         - Of the output of Spark's streaming, only the committed files are loaded.

@@ -173,6 +173,12 @@ def test_partition_keys_keep_their_leading_zeros(place: Folder, texts: list[str]
 
 
 @only_local
+def test_padded_part_of_a_date_is_a_number(place: Folder) -> None:
+    table = place.load(folder(place, {f"month={text}/state={text}/a.parquet": part(1) for text in ("01", "12")}))
+    assert (table["month"].to_pylist(), table["state"].to_pylist()) == ([1, 12], ["01", "12"])
+
+
+@only_local
 def test_key_may_be_in_some_of_the_parts(place: Folder) -> None:
     pl.DataFrame({"k": [1, 2], "v": 0}).write_parquet(path := folder(place, {"k=3/a": part(0)}), partition_by="k")
     assert place.load(path)["k"].to_pylist() == [1, 2, 3]

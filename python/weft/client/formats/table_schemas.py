@@ -1,6 +1,7 @@
 """The one schema of a table whose parts or chunks differ."""
 
 import json
+import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -9,6 +10,8 @@ from urllib.parse import unquote
 import pyarrow as pa
 
 _NULL_KEY: Final = "__HIVE_DEFAULT_PARTITION__"
+_CALENDAR_KEY: Final = re.compile(r"(.*_)?(month|week|day|hour|minute|second|mm?|dd?|hh?)", re.IGNORECASE)
+"""Its values are numbers, which are padded only so that the folders sort."""
 
 
 def partition_columns(paths: Iterable[str]) -> dict[str, Any]:
@@ -21,13 +24,14 @@ def partition_columns(paths: Iterable[str]) -> dict[str, Any]:
     }
 
 
-def typed_keys(texts: Any) -> Any:
-    """A partition column as pyarrow infers it, except that a key such as `007` stays a string."""
+def typed_keys(name: str, texts: Any) -> Any:
+    """A partition column as pyarrow infers it, except that a code such as `zip=00501` stays a string."""
     try:
         numbers = texts.cast(pa.int32())
     except pa.ArrowInvalid:
         return texts.dictionary_encode()
-    return (numbers if numbers.cast(pa.string()).equals(texts) else texts).dictionary_encode()
+    is_padded_number = _CALENDAR_KEY.fullmatch(name) and len(numbers.unique()) == len(texts.unique())
+    return (numbers if is_padded_number or numbers.cast(pa.string()).equals(texts) else texts).dictionary_encode()
 
 
 def common_schema(schemas: Sequence[Any]) -> Any:

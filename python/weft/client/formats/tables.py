@@ -54,7 +54,7 @@ def read_parquet(parts: Mapping[str, Location], doubt: Doubt) -> TableSource:
         schemas = [_footer(name, part, unit).schema_arrow for name, part in parts.items()]
     schema, keys = common_schema(schemas), partition_columns(parts)
     for name in [name for name in keys if name not in schema.names]:
-        keys[name] = typed_keys(keys[name])
+        keys[name] = typed_keys(name, keys[name])
         schema = schema.append(pa.field(name, keys[name].type))
     schema = with_pandas_types(schema, schemas)
     if (index := lost_index(schemas)) is not None:
