@@ -72,7 +72,7 @@ class Background:
         else:
             cause = self._await_work(_ASKED_WORK_S if ending.was_asked else _WORK_S)
         request = self._request
-        self._kill_all(_DAEMON_TERM_S if waits_for_all else _TERM_S)
+        has_killed_all = self._kill_all(_DAEMON_TERM_S if waits_for_all else _TERM_S)
         if self._killed and (request is not None or ending.was_asked):
             warn(f"the job was interrupted; killed {_describe(self._killed)}")
         elif self._killed:
@@ -81,7 +81,7 @@ class Background:
                 "waits for every process"
             )
         if request is None:
-            return ending
+            return ending if has_killed_all or ending.status != 0 else Ending(1)
         return Ending(128 + request, is_interrupt=request == signal.SIGINT and self._relay.was_group_interrupted)
 
     def _await_work(self, limit_s: float) -> str:
@@ -108,8 +108,8 @@ class Background:
             self._take_signal(max(_POLL_S, _SAMPLE_PART * (time.thread_time() - began_s)))
         return False
 
-    def _kill_all(self, term_s: float) -> None:
-        """Send SIGTERM, and SIGKILL after this time or another signal. Gives up on those that cannot be killed."""
+    def _kill_all(self, term_s: float) -> bool:
+        """Send SIGTERM, and SIGKILL after this time or another signal. Returns False if some cannot be killed."""
         kills_s, self._request = time.monotonic() + term_s, None
         while self._reap() and time.monotonic() < kills_s + _KILL_S:
             processes = self._processes()
@@ -123,6 +123,7 @@ class Background:
         if survivors := _names(self._processes()):
             self._killed = {process: name for process, name in self._killed.items() if process not in survivors}
             warn(f"cannot kill {_describe(survivors)}; memory that was paged is lost")
+        return not survivors
 
     def _terminate(self, processes: Iterable[int]) -> None:
         for process, name in _names(one for one in processes if one not in self._killed).items():
