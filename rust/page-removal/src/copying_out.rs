@@ -76,7 +76,7 @@ impl Copier {
         {
             let message = format!(
                 "weft: the program is aborted: it has protected a page during its eviction, and /proc/self/mem is not writable ({error}). \
-                 Raise the local memory limit, or use Linux 6.14 or newer\n"
+                 Raise the local memory limit, or use Linux 6.16 or newer\n"
             );
             let _ = rustix::io::write(rustix::stdio::stderr(), message.as_bytes());
             std::process::abort();

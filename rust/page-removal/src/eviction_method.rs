@@ -7,9 +7,10 @@ use weft_sys::uffd::{Features, Uffd};
 /// What moving needs: writes are found by the kernel's marks, and a job's pager marks lost pages from outside.
 const FOR_MOVING: Features =
     Features::MOVE.with(Features::WRITE_PROTECT).with(Features::WRITE_PROTECT_ASYNC).with(Features::POISON);
-/// Before this version, `UFFDIO_MOVE` can mix up pages that are being swapped. That is a race, so no probe can find it.
+/// Before this version, `UFFDIO_MOVE` can mix up pages that are being swapped (the last fix is that of CVE-2025-38242).
+/// Those are races, so no probe can find them.
 /// Swap can be enabled at any time, so it does not matter whether it is on.
-const MOVES_WITH_SWAP_SINCE: (u32, u32) = (6, 14);
+const MOVES_WITH_SWAP_SINCE: (u32, u32) = (6, 16);
 
 /// How pages are evicted. No method loses a thread's write. Decisions 29 and 35 give the limits for writes through pins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ mod tests {
 
     #[test]
     fn pages_are_not_moved_on_an_affected_kernel_that_can_swap() {
-        assert!(moves_safely("6.8.0-45-generic", false) && moves_safely("6.14.0", true) && moves_safely("7.0", true));
-        assert!(!moves_safely("6.8.0-45-generic", true) && !moves_safely("6.13.12", true));
+        assert!(moves_safely("6.8.0-45-generic", false) && moves_safely("6.16.0", true) && moves_safely("7.0", true));
+        assert!(!moves_safely("6.8.0-45-generic", true) && !moves_safely("6.15.11", true));
     }
 }
