@@ -15,7 +15,7 @@ from benches.rounds import ProgramKilled, Sample
 
 from harness.interrupts import uninterrupted
 from harness.swap import file_area
-from weft.cli.run.control_group import find_swap_limit, parent_group
+from weft.cli.run.control_group import find_escaped_limit, find_swap_limit, groups_left, parent_group, task_limit
 from weft.model.errors import NotSupported
 
 BYTES = 3 << 20
@@ -42,6 +42,22 @@ def test_limit_is_set_below_own_control_group(tmp_path: Path) -> None:
     assert parent_group(own, f"cgroup2 {tmp_path} cgroup2 rw 0 0") == tmp_path / "user"
     with pytest.raises(NotSupported, match="that cgroup contains processes"):
         parent_group("0::/", f"cgroup2 {tmp_path} cgroup2 rw 0 0")
+
+
+def test_swap_mode_escapes_no_limit_of_its_caller(tmp_path: Path) -> None:
+    own, scope = "4:memory:/\n0::/user/scope\n", tmp_path / "user/scope"
+    scope.mkdir(parents=True)
+    (tmp_path / "user/cgroup.subtree_control").write_text("cpu memory pids")
+    (tmp_path / "user/memory.max").write_text("1000000")
+    for name, text in {"memory.max": "max", "cpu.max": "max 100000", "io.max": "", "pids.max": "77"}.items():
+        (scope / name).write_text(f"{text}\n")
+    left = groups_left(own, f"cgroup2 {tmp_path} cgroup2 rw 0 0")
+    assert (left, find_escaped_limit(left), task_limit(left)) == ([scope], None, 77)
+    (scope / "cpu.max").write_text("50000 100000\n")
+    assert f"{scope}/cpu.max would not apply" in str(find_escaped_limit(left))
+    # In version 1, the new group is below the caller's.
+    version_1 = f"cgroup {tmp_path}/memory cgroup rw,memory 0 0\ncgroup2 {tmp_path} cgroup2 rw 0 0"
+    assert groups_left(own, version_1) == []
 
 
 def test_reasons_for_no_swapping_are_named(tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 """What `weft run` refuses before it sets anything up, and the swap file that it serves, which no test here swaps to."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,15 @@ def test_wrong_arguments_are_refused_before_anything_is_set_up(pool: Pool) -> No
         child = pool.run_module("weft.cli", "run", *arguments)
         assert child.wait(DEADLINE_S) != 0
         assert sentence in " ".join(child.lines)
+
+
+def test_static_program_gets_swap_only_on_request(pool: Pool, tmp_path: Path) -> None:
+    compile_ = ["cc", "-static", "-xc", "-", "-o", str(tmp_path / "static")]
+    if subprocess.run(compile_, input=b"int main(void) {}", check=False, capture_output=True).returncode != 0:
+        pytest.skip("this C compiler links nothing statically")
+    child = pool.run_module("weft.cli", "run", "--local", "16MiB", "--remote", "16MiB", "--", str(tmp_path / "static"))
+    assert child.wait(DEADLINE_S) != 0
+    assert "Use `weft run --swap`" in " ".join(child.lines)
 
 
 def test_second_program_is_refused_while_one_is_at_work(pool: Pool) -> None:

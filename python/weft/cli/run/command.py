@@ -33,6 +33,10 @@ _ALONE: Final = (
     "no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
     "0` to skip this check"
 )
+_SWAP_INSTEAD: Final = (
+    "Use `weft run --swap`, which adds a swap area for the whole machine, so other programs' pages can be stored on "
+    "lenders too"
+)
 
 
 @click.command("run", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
@@ -65,8 +69,13 @@ _ALONE: Final = (
     help="Serve the job until its last process has exited, as for a daemon. By default, processes that outlive the "
     "program may finish their work, and idle ones are killed.",
 )
-@click.option("--library", "way", flag_value="library", help="Force LD_PRELOAD mode.")
-@click.option("--swap", "way", flag_value="swap", help="Force kernel swap mode. Needs root.")
+@click.option("--library", "way", flag_value="library", help="Use the LD_PRELOAD library, as by default.")
+@click.option(
+    "--swap",
+    "way",
+    flag_value="swap",
+    help="Use kernel swap, as a static program needs. It needs root, and can store other programs' pages on lenders.",
+)
 @click.option(
     "-v", "--verbose", is_flag=True, help="Print the mode, its reason, the limits, and a memory summary on exit."
 )
@@ -86,7 +95,7 @@ def run(
 
     Pages over the local limit are compressed, evicted to the lenders, and fetched on the next access. The eviction
     policy cannot see reads: it first evicts the pages that sequential scans will reach last. Without a cluster, pages
-    are only compressed. Weft uses an LD_PRELOAD library where possible, and otherwise kernel swap, which needs root.
+    are only compressed. Weft uses an LD_PRELOAD library; a program that cannot load one needs --swap.
     Exits with the program's status.
     """
     raise_open_files_limit()
@@ -166,21 +175,21 @@ def _plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int)
 
 def _choose(program: Path, way: str | None) -> tuple[str, str]:
     """How the program gets its memory, and why. Raises CommandFailed if there is no way here."""
-    no_library = (find_obstacle_in_file(program) or find_obstacle(program)) if way != "swap" else "--swap was given"
+    if way == "swap":
+        if (no_swap := find_swap_obstacle()) is not None:
+            raise CommandFailed(f"`weft run --swap` does not work here: {no_swap}")
+        return "swap", f"using kernel swap for {program}: --swap was given"
+    no_library = find_obstacle_in_file(program) or find_obstacle(program)
     if no_library is None:
         gate = ", and intercepting its system calls, because this user may not handle page faults in them"
         return "library", f"using the LD_PRELOAD library for {program}{gate if needs_gate() else ''}"
-    no_swap = find_swap_obstacle() if way != "library" else None
-    if way == "library" or (no_swap is not None and way is None):
-        # Swap mode needs `--privileged`, which is too much to ask of a container that only lacks userfaultfd.
-        is_flag_enough = (
-            in_container() and not report_machine().get("userfaultfd") and not find_obstacle_in_file(program)
-        )
-        also = "" if no_swap is None or is_flag_enough else f", and {no_swap}"
-        raise CommandFailed(f"`weft run` does not work here: {no_library}{also}")
-    if no_swap is not None:
-        raise CommandFailed(f"`weft run --swap` does not work here: {no_swap}")
-    return "swap", f"using kernel swap for {program}: {no_library}"
+    # Swap mode needs `--privileged`, which is too much to ask of a container that only lacks userfaultfd.
+    is_flag_enough = in_container() and not report_machine().get("userfaultfd") and not find_obstacle_in_file(program)
+    if way == "library" or is_flag_enough:
+        raise CommandFailed(f"`weft run` does not work here: {no_library}")
+    no_swap = find_swap_obstacle()
+    also = f". {_SWAP_INSTEAD}" if no_swap is None else f", and {no_swap}"
+    raise CommandFailed(f"`weft run` does not work here: {no_library}{also}")
 
 
 def _plain(name: str) -> str:

@@ -11,6 +11,7 @@ import errno
 import os
 import signal
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from weft.model.errors import NotSupported
@@ -27,6 +28,8 @@ _EASED_S = 0.5
 _KILLED_AT = 1.25
 # The kernel's default. With 0, it would swap nothing as long as there are pages of files.
 _SWAPPINESS = 60
+# The limits of version 2 that a sibling group cannot share. Each file is empty or begins with `max` if it sets none.
+_LIMIT_FILES = ("memory.max", "memory.high", "memory.swap.max", "cpu.max", "cpuset.cpus", "cpuset.mems", "io.max")
 
 
 class ControlGroup:
@@ -61,6 +64,10 @@ class ControlGroup:
                 raise
             return False
         return True
+
+    def limit_tasks(self, count: int) -> None:
+        """Limit its processes and threads."""
+        self._write("pids.max", count)
 
     def watch(self) -> int | None:
         """A descriptor that becomes readable when the program waits at its limit, for `ease`.
@@ -164,6 +171,31 @@ def parent_group(own: str, mounts: str) -> Path:
                 f">{mount}/init/cgroup.procs; done; echo +memory >{mount}/cgroup.subtree_control`"
             )
     raise NotSupported("this kernel has no cgroup memory controller; boot it with cgroup_enable=memory")
+
+
+def groups_left(own: str, mounts: str) -> list[Path]:
+    """This process's groups that a process leaves if it moves to a new one. The arguments are `parent_group`'s."""
+    parent = parent_group(own, mounts)
+    paths = [line.removeprefix("0::/") for line in own.splitlines() if line.startswith("0::")]
+    tops = [Path(mount) for _, mount, kind, *_ in map(str.split, mounts.splitlines()) if kind == "cgroup2"]
+    groups = [top / path for top in tops for path in paths]
+    return [folder for group in groups for folder in (group, *group.parents) if parent in folder.parents]
+
+
+def find_escaped_limit(left: Sequence[Path]) -> str | None:
+    """A limit that a program would escape by leaving these groups, with the remedy; None if there is none."""
+    for limit in (folder / name for folder in left for name in _LIMIT_FILES):
+        if _words(limit)[:1] not in ([], ["max"]):
+            return (
+                f"the program needs a cgroup of its own, where {limit} would not apply; set that limit on a parent "
+                "cgroup instead, such as a systemd slice, and start `weft run` in a cgroup below it"
+            )
+    return None
+
+
+def task_limit(left: Sequence[Path]) -> int | None:
+    """The lowest `pids.max` of these groups. systemd gives every service one, so a new group repeats it."""
+    return min((int(word) for folder in left for word in _words(folder / "pids.max") if word != "max"), default=None)
 
 
 def find_swap_limit(group: Path, swappiness: str, *, has_zswap: bool = False) -> str | None:

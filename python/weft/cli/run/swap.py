@@ -15,7 +15,14 @@ import click
 
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.run import program
-from weft.cli.run.control_group import ControlGroup, find_swap_limit, new_group
+from weft.cli.run.control_group import (
+    ControlGroup,
+    find_escaped_limit,
+    find_swap_limit,
+    groups_left,
+    new_group,
+    task_limit,
+)
 from weft.cli.run.helper_processes import Setting
 from weft.cli.run.leftovers import FOLDER, remove_leftovers
 from weft.cli.run.process_tree import descendants
@@ -36,7 +43,7 @@ def find_swap_obstacle() -> str | None:
     if os.geteuid() != 0 and in_container() and not may_setuid_programs_administer():
         return "this container has no permission to add swap areas; start it with `--user 0 --privileged`"
     if os.geteuid() != 0:
-        return f"swapping to other machines requires root; run `sudo {shutil.which('weft') or 'weft'} run …`"
+        return f"swapping to other machines requires root; run `sudo {shutil.which('weft') or 'weft'} run --swap …`"
     if not may_administer():
         return (
             "this container has no permission to add swap areas; start it with `--privileged`, or run `weft run` on "
@@ -55,7 +62,8 @@ def find_swap_obstacle() -> str | None:
         return str(error)
     if not os.access(parent, os.W_OK) or _is_read_only(parent):
         return f"cannot create a cgroup in {parent}; containers need `--privileged`"
-    return find_swap_limit(parent, Path("/proc/sys/vm/swappiness").read_text(), has_zswap=is_zswap_enabled())
+    swappiness = Path("/proc/sys/vm/swappiness").read_text()
+    return find_escaped_limit(_groups_left()) or find_swap_limit(parent, swappiness, has_zswap=is_zswap_enabled())
 
 
 def run_by_swap(
@@ -82,6 +90,8 @@ def run_by_swap(
     )
     with failures_as_sentences(), _kept(setting) as keeping:
         group = ControlGroup(Path(setting.group))
+        if (tasks := task_limit(_groups_left())) is not None:
+            group.limit_tasks(tasks)
         ending = program.run(
             command,
             group.add_this_process,
@@ -120,6 +130,10 @@ def _kept(setting: Setting) -> Iterator[subprocess.Popen[str]]:
         if process.wait() < 0:
             # It was killed, and could not remove what it had set up.
             remove_leftovers()
+
+
+def _groups_left() -> list[Path]:
+    return groups_left(Path("/proc/self/cgroup").read_text(), Path("/proc/mounts").read_text())
 
 
 def _is_read_only(folder: Path) -> bool:

@@ -40,7 +40,7 @@ def keep(setting: Setting) -> int:
         if not is_alone:
             print(  # noqa: T201 - `weft run` prints it
                 "another `weft run` is swapping on this machine, and the programs would share remote memory; wait "
-                "until it exits, or run both together: `weft run -- sh -c 'FIRST & SECOND; wait'`",
+                "until it exits, or run both together: `weft run --swap -- sh -c 'FIRST & SECOND; wait'`",
                 flush=True,
             )
             return 1
