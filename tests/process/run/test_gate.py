@@ -107,6 +107,31 @@ def test_direct_calls_leave_hooks_in_place(pool, tmp_path):
     assert output_of(pool, *command, local="2GiB") == natively(*command) == ["plain", "hooked", "hooked"]
 
 
+OVERLAPPING_WRITES = """
+import os, sys
+SIZE = 24 << 20
+for turn in range(6):
+    path, (go, gone), (ready, waiting) = f"{sys.argv[1]}/{turn}", os.pipe(), os.pipe()
+    for mark in (b"a", b"b"):
+        if not os.fork():
+            record, file = mark * SIZE, os.open(path, os.O_WRONLY | os.O_CREAT)
+            os.close(gone), os.close(waiting), os.read(go, 1)
+            os._exit((os.pwrite(file, record, 0) if turn % 2 else os.write(file, record)) != SIZE)
+    os.close(waiting), os.read(ready, 1), os.close(gone)
+    assert (os.wait()[1], os.wait()[1]) == (0, 0)
+    with open(path, "rb") as file:
+        print(len({piece[0] for piece in iter(lambda: file.read(1 << 19), b"")}))
+    os.unlink(path)
+"""
+
+
+def test_overlapping_large_writes_leave_one_whole_record(pool, tmp_path):
+    command = [sys.executable, "-c", OVERLAPPING_WRITES, str(tmp_path)]
+    if natively(*command) != ["1"] * 6:
+        pytest.skip("this file system mixes them natively")
+    assert output_of(pool, *command, local="128MiB") == ["1"] * 6
+
+
 def test_calls_race_with_ordinary_eviction(pool, program):
     command = ["sh", "-c", EACH, program, "reads_race_with_eviction", "paging_begins_during_a_call"]
     native = natively(*command)

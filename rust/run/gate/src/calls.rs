@@ -15,7 +15,7 @@ use crate::hooks::{self, Unknown};
 use crate::program_memory::{BAD_ADDRESS, Lasting, paged_part};
 use crate::refusals;
 use crate::splitting::file_queue::{self, Access};
-use crate::splitting::{self, Course, Form, PIECE_BYTES, Transfer, sharing, streams};
+use crate::splitting::{self, Course, Form, PIECE_BYTES, Transfer, streams};
 use crate::thread::Thread;
 
 const RSEQ_FLAG_UNREGISTER: u64 = 1;
@@ -42,7 +42,6 @@ impl Visit<'_> {
         thread.forget_call();
         direct::note_call(&call);
         let Some(perform) = self.in_handler(&call) else {
-            thread.opens_in.set(sharing::note_call(&call));
             match splitting::begin(thread, &self.memory) {
                 Course::Done(result) => return self.return_to_program(result),
                 Course::Pieces(progress) => thread.progress.set(progress),
@@ -167,7 +166,7 @@ impl Visit<'_> {
             }
             _ => {}
         }
-        call.number == libc::SYS_rseq || self.thread.opens_in.get() != 0
+        call.number == libc::SYS_rseq
     }
 
     fn finish_later_access(&self, call: &Call, result: i64) {
@@ -185,7 +184,6 @@ impl Visit<'_> {
             refusals::report_fault(&call, &self.memory);
         }
         self.finish_later_access(&call, result);
-        sharing::note_opened(result, self.thread.opens_in.get());
         self.thread.stub.pins.release();
         if self.thread.progress.get().is_waiting && result >= 0 {
             self.thread.progress.set(splitting::resume(self.thread, &self.memory));

@@ -12,7 +12,6 @@ use crate::frame::{Call, Frame};
 use crate::hooks::{self, Unknown};
 use crate::program_memory::{Lasting, PAGE};
 use crate::refusals;
-use crate::splitting::sharing;
 use crate::thread::Thread;
 
 const CLONE_CLEAR_SIGHAND: u64 = 1 << 32;
@@ -61,10 +60,7 @@ impl Visit<'_> {
         let chosen_bytes = request.chosen_ids.min(CHOSEN_IDS_MAX) * ID_BYTES;
         self.memory.pin(&self.thread.stub.pins, request.chosen_ids_at, chosen_bytes, false);
         hooks::get().before_call.inspect(|hook| hook(call.number));
-        let shares_files = !request.has(CLONE_THREAD) || !request.has(libc::CLONE_FILES);
-        shares_files.then(sharing::share_all);
         let result = if request.has(CLONE_VM) { self.share_memory(call, &request) } else { self.fork(call, &request) };
-        shares_files.then(sharing::share_all);
         self.thread.stub.pins.release();
         result
     }

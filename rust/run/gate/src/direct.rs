@@ -20,7 +20,7 @@ use crate::files::{self, Kind};
 use crate::frame::{Call, INTERRUPTED};
 use crate::program_memory::{ProgramMemory, paged_part};
 use crate::splitting::file_queue::{self, Access};
-use crate::splitting::{self, Transfer, sharing};
+use crate::splitting::{self, Transfer};
 use crate::table::{self, Entry};
 use crate::thread::Thread;
 
@@ -73,13 +73,12 @@ pub unsafe fn call_directly(number: c_long, arguments @ [first, second, third, f
     thread.is_direct.store(true, Relaxed);
     compiler_fence(SeqCst);
     thread.forget_call();
-    let opens_in = sharing::note_call(&call);
     let is_ready = take_turn(thread, &call) && pin(thread, &call);
     // SAFETY: the caller's promise.
     let result = if is_ready { unsafe { assembly::call_if(&thread.is_direct, number, arguments) } } else { None };
     thread.is_direct.store(false, Relaxed);
     thread.stub.end_call();
-    result.inspect(|&file| sharing::note_opened(file, opens_in))
+    result
 }
 
 /// Returns whether the call can be made now, and whole.

@@ -54,8 +54,6 @@ pub struct Thread {
     pub call: Cell<Call>,
     /// How far it is, if it is split.
     pub progress: Cell<Progress>,
-    /// If the call opens a file for writing, the [period](crate::splitting::sharing) in which it has begun; otherwise 0.
-    pub opens_in: Cell<u64>,
     /// The signal set that the kernel gets in place of the call's, followed by the last argument of `pselect6`.
     pub signal_set: Cell<[u64; 3]>,
     /// The signals that the latest call has blocked while it waited. With `has_own_mask`, it has unblocked all others.

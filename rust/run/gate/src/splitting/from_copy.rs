@@ -1,7 +1,7 @@
 //! Writes a buffer that cannot be resident, in one call.
 //!
-//! Any process may append between two pieces, or write at a position that it shares. Reserving the range would leave zeros there until
-//! the write is over, and for ever if it is killed. So the buffer is copied to a temporary file,
+//! Between two pieces, any process could append, write the same bytes, or move a position that it shares. Only the kernel can
+//! exclude that, and only within one call. So the buffer is copied to a temporary file,
 //! and written from a mapping of that, which the kernel pages itself.
 
 use std::ffi::{CStr, c_int};
@@ -27,7 +27,8 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, tot
         return Some(transfer.perform_piece(thread, memory, 0, PIECE_BYTES));
     }
     let mut path = [0; PATH_BYTES];
-    [folder_of(transfer.file, &mut path), Some(b"/var/tmp")].into_iter().flatten().find_map(|folder| {
+    // The file's own folder may be on a network, or have a quota.
+    [Some(&b"/var/tmp"[..]), folder_of(transfer.file, &mut path)].into_iter().flatten().find_map(|folder| {
         let copy = TemporaryFile::create(folder, thread.id()).filter(|copy| copy.has_room(2 * total))?;
         match copy.fill(thread, memory, transfer, total)? {
             0 => Some(BAD_ADDRESS),

@@ -3,15 +3,14 @@
 //! | A transfer on | Is made | By |
 //! |---|---|---|
 //! | a pipe, a stream socket or a device | in the stub, piece by piece, so that a signal can interrupt it | [`streams`] |
-//! | a regular file | in the handler, so that none can, while [`file_queue`] holds other threads back | [`regular_files`] |
-//! | a file in append mode, or at a position that other processes may [share](sharing) | as one call, from a copy of the buffer on disk | [`from_copy`] |
+//! | a regular file, if it reads | in the handler, so that none can, while [`file_queue`] holds other threads back | [`regular_files`] |
+//! | a regular file, if it writes | as one call, from a copy of the buffer on disk | [`from_copy`] |
 //!
 //! Decision 36 has the reasons.
 
 pub mod file_queue;
 mod from_copy;
 mod regular_files;
-pub mod sharing;
 pub mod streams;
 mod transfer;
 

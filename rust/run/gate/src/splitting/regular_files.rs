@@ -1,12 +1,12 @@
-//! Splits a read or write of a regular file. Signals stay pending until it is over, as they do in the kernel.
+//! Splits a read of a regular file, and makes a write from a copy. Signals stay pending until it is over, as they do in the kernel.
 
 use std::ffi::c_int;
 
 use libc::{RWF_APPEND, RWF_DSYNC, RWF_HIPRI, RWF_NOWAIT, RWF_SYNC};
 
 use super::file_queue::{self, Access};
+use super::from_copy;
 use super::transfer::{Form, PIECE_BYTES, Transfer};
-use super::{from_copy, sharing};
 use crate::assembly::system_call;
 use crate::files::{self, File};
 use crate::program_memory::ProgramMemory;
@@ -25,9 +25,7 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, fil
         return None;
     }
     let _turn = file_queue::enter_split(thread, Access::to(file, transfer));
-    let appends = flags & libc::O_APPEND != 0 || transfer.flags & RWF_APPEND != 0;
-    let may_share_position = transfer.form == Form::AtPosition && !sharing::is_private(transfer.file);
-    if !transfer.reads && (appends || may_share_position) {
+    if !transfer.reads {
         return from_copy::perform(thread, memory, transfer, total);
     }
     let Some((offset, len)) = reserve(transfer, total, is_direct) else {
@@ -36,14 +34,11 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, fil
     let mut reserved = *transfer;
     reserved.form = Form::AtOffset(offset);
     let result = perform_pieces(thread, memory, &reserved, len);
-    // If a child that was forked meanwhile has written after the range, returning the unused part would let later writes overwrite that.
-    if transfer.reads || advance(transfer.file, 0) == Some(offset + len) {
-        advance(transfer.file, result.max(0) - len.cast_signed());
-    }
+    advance(transfer.file, result.max(0) - len.cast_signed());
     Some(result)
 }
 
-/// Advances the file's position past the whole transfer in one step, because other readers may share it. Returns the offset and
+/// Advances the file's position past the whole read in one step, because other readers may share it. Returns the offset and
 /// length of that range. `None` if the call does not use the position, needs only one piece, or cannot seek.
 fn reserve(transfer: &Transfer, total: u64, is_direct: bool) -> Option<(u64, u64)> {
     if transfer.form != Form::AtPosition {
@@ -58,10 +53,10 @@ fn reserve(transfer: &Transfer, total: u64, is_direct: bool) -> Option<(u64, u64
     Some((advance(transfer.file, len.cast_signed())?.checked_sub(len)?, len))
 }
 
-/// How much lies before the end of the file, or for a write before `RLIMIT_FSIZE`. `None` if the file has no position.
+/// How much lies before the end of the file. `None` if the file has no position.
 pub fn bytes_left(transfer: &Transfer) -> Option<u64> {
     let offset = if let Form::AtOffset(offset) = transfer.form { offset } else { advance(transfer.file, 0)? };
-    Some(if transfer.reads { files::length(transfer.file) } else { files::size_limit() }.saturating_sub(offset))
+    Some(files::length(transfer.file).saturating_sub(offset))
 }
 
 fn advance(file: c_int, distance: i64) -> Option<u64> {
@@ -70,11 +65,6 @@ fn advance(file: c_int, distance: i64) -> Option<u64> {
 }
 
 fn perform_pieces(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, total: u64) -> i64 {
-    // The kernel shortens a write that crosses the limit, but sends SIGXFSZ for one that begins there.
-    let total = match transfer.form {
-        Form::AtOffset(offset) if !transfer.reads => total.min(files::size_limit().saturating_sub(offset).max(1)),
-        _ => total,
-    };
     let mut done = 0;
     while done < total {
         let len = (total - done).min(PIECE_BYTES);
