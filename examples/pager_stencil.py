@@ -55,8 +55,8 @@ def solve(memory: mmap.mmap, node: int, nodes: int, shape: tuple[int, int], step
 
 def run(node: int, nodes: int) -> None:
     """One node. The first prints a hash of the result, which does not depend on the number of nodes."""
-    memory = mmap.mmap(-1, size_of(nodes, SHAPE), flags=mmap.MAP_PRIVATE)
-    with weft.start_pager(memory, len(memory), node, nodes, sharing="coherent", name="stencil") as pager:
+    memory = mmap.mmap(-1, size_of(nodes, SHAPE))
+    with weft.start_pager(memory, len(memory), node, nodes, name="stencil") as pager:
         grid = solve(memory, node, nodes, SHAPE, STEPS)
         if node == 0:
             print(f"{STEPS} steps on {nodes} nodes took {pager.stats().remote_faults} remote faults on node 0")

@@ -17,7 +17,7 @@ PAGE, PAGES = 4096, 16
 with weft.Client() as client, suppress(ClusterExists):
     client.found_cluster(name="weft")
 
-here, there = (mmap.mmap(-1, PAGE * PAGES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS) for _ in range(2))
+here, there = (mmap.mmap(-1, PAGE * PAGES) for _ in range(2))
 with (
     weft.start_pager(there, PAGE * PAGES, node_id=1, total_nodes=2),
     weft.start_pager(here, PAGE * PAGES, node_id=0, total_nodes=2) as reader,

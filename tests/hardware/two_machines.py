@@ -71,7 +71,7 @@ def own() -> None:
     pages = mmap.mmap(-1, PAGES * PAGE, flags=mmap.MAP_PRIVATE)
     pages.write(b"".join(content(page) for page in range(PAGES)))
     with (
-        weft.start_pager(pages, len(pages), 1, 2, URL),
+        weft.start_pager(pages, len(pages), 1, 2, URL, sharing="first-touch"),
         weft.connect(patience_s=PATIENCE_S).join("owner") as member,
         member.endpoint.register(bytearray(BLOCK)) as buffer,
     ):
@@ -164,7 +164,7 @@ def use() -> None:
     memory = region.attach("exclusive", fault_timeout_ms=60_000)
     array = cluster.array("rows", (8, BLOCK), "u1")
     pages = mmap.mmap(-1, PAGES * PAGE, flags=mmap.MAP_PRIVATE)
-    pager = weft.start_pager(pages, len(pages), 0, 2, URL)
+    pager = weft.start_pager(pages, len(pages), 0, 2, URL, sharing="first-touch")
     for page in itertools.chain(range(FOUND.start), range(FOUND.stop, PAGES)):
         pager.set_owner(page, weft.Remote(1))
     rounds, upwards, downwards = itertools.count(), iter(range(FOUND.start)), iter(range(DISCARDED - 1, FOUND.stop, -1))

@@ -16,7 +16,7 @@ GUIDES = "\n".join(path.read_text() for path in (*MANUAL, *ROOT.glob("examples/*
 USED = set(re.findall(r"(?:[.`]|\b(?=[A-Z]))(\w+)\(", GUIDES))
 """Matched by name, so a guide that calls `x.read(` uses every method `read`."""
 WITHOUT_ERRORS = {
-    *("Cache.stats", "Member.transports", "PagerHandle.stop", "Remote", "Transfer.cancel", "Transfer.poll"),
+    *("Cache.stats", "Member.transports", "Remote", "Transfer.cancel", "Transfer.poll"),
     *("testing.Cluster", "testing.Cluster.online", "testing.Cluster.start", "testing.SimulatedLoop.run_until"),
     "testing.lender_machine.SimulatedMachine.kill",
 }

@@ -45,6 +45,7 @@ def _pager() -> list[str]:
 def _ranges() -> list[str]:
     # Each test starts several programs, which takes an emulated CPU minutes. These depend on the kernel.
     wanted = "(direct_read or discarding or outlive or (suspended and 0) or (killed and coherent-1)) and not after-5.10"
+    wanted += " and (direct_read or not userfaultfd)"
     return [*_pytest("pager/test_shared_range.py"), "-k", wanted]
 
 

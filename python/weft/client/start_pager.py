@@ -10,6 +10,7 @@ import contextlib
 import ctypes
 import logging
 import math
+import mmap
 import os
 import secrets
 import socket
@@ -29,8 +30,9 @@ from weft.client.cluster import Cluster, connect
 from weft.client.periodic import PeriodicTasks
 from weft.client.regions import worker_exit
 from weft.client.regions.region_transports import LenderTransports
+from weft.client.regions.undetached_attachments import report_loss
 from weft.client.security import rdma_choice
-from weft.client.shared_range import RangeMember, Sharing, SharingChoice
+from weft.client.shared_range import RangeMember, Sharing, SharingChoice, check_vacant
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import FaultStats, Lender, PageOwner, Pager, RdmaRecord, Remote, prepare_rdma
@@ -43,6 +45,7 @@ from weft.model.errors import (
     NodeExists,
     NodeNotFound,
     NotSupported,
+    TimedOut,
     WeftError,
 )
 from weft.model.ids import Incarnation, spell_incarnation
@@ -76,7 +79,7 @@ class PagerHandle:
         host: str,
         total_nodes: int,
         incarnation: int,
-        choice: SharingChoice | None = None,
+        choice: SharingChoice,
     ) -> None:
         self._pager = pager
         self._lender = lender
@@ -162,15 +165,18 @@ class PagerHandle:
         return self._pager.get_owner(page)
 
     def set_owner(self, page: int, owner: PageOwner) -> None:
-        """Set the owner of a page that this process has not accessed yet, instead of the range's.
+        """Name the owner of a page. A coherent range needs no such call, and only checks it or claims the page.
+
+        In the other modes, this process fetches the page from that node, unless it has accessed it already.
 
         Args:
             page: The page's number, from 0.
-            owner: `Remote(node_id)`, `Local()` or `Unknown()`. Other nodes do not learn of it.
+            owner: `Remote(node_id)`, `Local()` or `Unknown()`.
 
         Raises:
             OutOfRange: The page is outside the memory.
-            BadArgument: The range is coherent.
+            BadArgument: In a coherent range, the page has another owner, or that node does not join within 5 s.
+            TimedOut: Another pager of the range has not responded.
             Closed: The pager was stopped.
 
         >>> import mmap
@@ -205,6 +211,10 @@ class PagerHandle:
 
     def start(self) -> None:
         """Register this node, discover its peers, join their range, and watch for new ones."""
+        shared = self._pager.shared_range() if self._choice.mode != "off" else None
+        if shared is not None:
+            # Before registering, which replaces the address of a running pager.
+            check_vacant(self._cluster, shared, self._application())
         self._check_rdma()
         # First, because the heartbeat of a new process removes the RDMA half of its node's record.
         self._beat()
@@ -214,7 +224,8 @@ class PagerHandle:
             except NodeNotFound:
                 self._join()
             self.learn_peers()
-            self._join_range()
+            if shared is not None:
+                self._member = RangeMember.join(self._cluster, shared, self._application())
         except BaseException:
             self._leave()
             raise
@@ -229,6 +240,9 @@ class PagerHandle:
         Pages that only this node has are handed to one that stays, so no thread may use the memory meanwhile.
         If `start_pager` added this node to the cluster, the node leaves it.
 
+        Raises:
+            TimedOut: No node has taken the pages within `WEFT_PAGER_OUTAGE_TIMEOUT`. The pager has stopped.
+
         >>> import mmap
         >>> pager = weft.start_pager(mmap.mmap(-1, 8192), 8192, 0, 1)
         >>> pager.stop()
@@ -240,11 +254,13 @@ class PagerHandle:
         self._is_stopped = True
         atexit.unregister(self._exit)
         self._running = None
-        self._refresher.stop()
-        self._leave()
-        self._pager.stop()
-        self._memory.release()
-        self._cluster.close()
+        with contextlib.ExitStack() as steps:  # In reverse order, and each even if an earlier one fails.
+            steps.callback(self._cluster.close)
+            steps.callback(self._memory.release)
+            steps.callback(self._pager.stop)
+            steps.callback(self._leave)
+            steps.callback(self._refresher.stop)
+            self._pager.fetch_scattered()
 
     def __enter__(self) -> Self:
         return self
@@ -282,19 +298,16 @@ class PagerHandle:
         self._beat()
         self._register()
 
-    def _join_range(self) -> None:
-        choice, shared = self._choice, self._pager.shared_range()
-        if choice is not None and choice.mode != "off" and shared is not None:
-            body = JoinRangeBody(
-                name=choice.name,
-                size_bytes=self._memory.size_bytes,
-                total_nodes=self._total_nodes,
-                node_id=self.node_id,
-                incarnation=self._incarnation,
-                host=self._host,
-                port=self.port,
-            )
-            self._member = RangeMember.join(self._cluster, shared, choice, body)
+    def _application(self) -> JoinRangeBody:
+        return JoinRangeBody(
+            name=self._choice.name,
+            size_bytes=self._memory.size_bytes,
+            total_nodes=self._total_nodes,
+            node_id=self.node_id,
+            incarnation=self._incarnation,
+            host=self._host,
+            port=self.port,
+        )
 
     def _seek(self, node_id: int) -> None:
         """Look up a peer that may just have started. Its fault cannot, because that thread may hold the GIL."""
@@ -306,15 +319,23 @@ class PagerHandle:
     def _exit(self) -> None:
         if os.getpid() == self._process_id:
             self._refresher.stop()
-            self._leave()
+            try:
+                self._leave()
+            except TimedOut as error:
+                report_loss(str(error))
 
     def _leave(self) -> None:
         """Leave the range, and remove the node that `_join` added, unless another process has taken over its number."""
         if os.getpid() != self._process_id:
             return  # They are the parent's.
         member, self._member = self._member, None
-        if member is not None:
-            member.leave()
+        try:
+            if member is not None:
+                member.leave()
+        finally:
+            self._leave_cluster()
+
+    def _leave_cluster(self) -> None:
         # It reports the last faults, and finds out whether the number is still this pager's.
         self._beat()
         has_joined, self._has_joined = self._has_joined, False
@@ -373,20 +394,20 @@ class PagerHandle:
 class _Memory:
     """The whole pages of what a program gave. Until `release`, its owner can neither free nor move them."""
 
-    def __init__(self, given: Any, size_bytes: int) -> None:
+    def __init__(self, given: Any, size_bytes: int, mode: Sharing) -> None:
         self._view: memoryview | None = None
         self.offset_bytes = 0
         if isinstance(given, int):
             self.base, self.size_bytes = given, size_bytes
             return
         try:
-            self._take_pages(given, size_bytes)
+            self._take_pages(given, size_bytes, mode)
         except BaseException:
             # The traceback keeps this object, and an mmap with a view cannot be closed.
             self.release()
             raise
 
-    def _take_pages(self, given: Any, size_bytes: int) -> None:
+    def _take_pages(self, given: Any, size_bytes: int, mode: Sharing) -> None:
         try:
             self._view = memoryview(given).cast("B")
             address = ctypes.addressof(ctypes.c_char.from_buffer(self._view))
@@ -396,6 +417,8 @@ class _Memory:
             ) from error
         if not 0 < size_bytes <= len(self._view):
             raise BadArgument(f"size_bytes is {size_bytes}, and the memory has {len(self._view)} bytes")
+        if mode == "coherent" and isinstance(given, mmap.mmap) and size_bytes == len(self._view):
+            size_bytes += -size_bytes % PAGE_BYTES  # A mapping has the rest of its last page too.
         self.offset_bytes = -address % PAGE_BYTES
         self.base, self.size_bytes = (
             address + self.offset_bytes,
@@ -404,6 +427,12 @@ class _Memory:
         if self.size_bytes <= 0:
             raise BadArgument(
                 f"these {size_bytes} bytes contain no whole page; make the memory with mmap.mmap(-1, size)"
+            )
+        if self.size_bytes < size_bytes and mode == "coherent":
+            raise BadArgument(
+                f"the memory must begin and end at a multiple of {PAGE_BYTES} bytes, or its elements would differ "
+                "between nodes; allocate it with mmap.mmap(-1, size) and use np.frombuffer, or give up coherence with "
+                'sharing="first-touch" or "off" (WEFT_PAGER_SHARING)'
             )
         if self.size_bytes < size_bytes:
             warnings.warn(
@@ -433,11 +462,11 @@ def start_pager(
 ) -> PagerHandle:
     """Handle the page faults of a memory range, and register this node's endpoint. An error leaves nothing running.
 
-    Pagers with the same `name`, `size_bytes` and `total_nodes` share their pages.
+    Pagers with the same `name`, `size_bytes` and `total_nodes` share their pages: every read sees the last write.
 
     Args:
-        base: An mmap, an array or an address.
-        size_bytes: How many bytes of `base` to page. Only whole pages of 4 KiB are used.
+        base: An anonymous mmap, an array over one, or an address. A `MAP_SHARED` mapping becomes private.
+        size_bytes: How many bytes of `base` to page: all of an mmap, or whole pages of 4 KiB.
         node_id: This node's number, from 0. A node that is not in the cluster joins it until the pager stops.
         total_nodes: The number of nodes.
         coordinator_url: Default: as for `connect`.
@@ -445,17 +474,18 @@ def start_pager(
         port_first: The first port to try.
         port_last: The last port to try.
         secret: The cluster secret. Default: as for `connect`.
-        sharing: With `"first-touch"`, the first write claims a page, and another node's first touch fetches a copy.
-            With `"coherent"`, every read sees the last write. With `"off"`, only `set_owner` fetches pages. Default:
-            `WEFT_PAGER_SHARING`, or `"first-touch"`.
-        name: Separates the ranges of different programs. Default: `WEFT_PAGER_RANGE`, or `"default"`.
+        sharing: With `"coherent"`, a write invalidates all other copies. With `"first-touch"`, a node's first touch
+            fetches a private copy, which misses later writes. With `"off"`, only `set_owner` fetches pages. Default:
+            `WEFT_PAGER_SHARING`, or `"coherent"`.
+        name: Separates the ranges of different programs or buffers. Default: `WEFT_PAGER_RANGE`, or `"default"`.
 
     Raises:
-        BadArgument: `node_id` is out of range, the memory is unsuitable, or the range uses another mode.
+        BadArgument: `node_id` is out of range, the memory is unsuitable, the range uses another mode, or a running
+            pager has this `node_id` in it.
         TimedOut: Another pager of the range does not respond.
         ClusterNotFound: There is no cluster yet.
         Unreachable: The coordinator cannot be reached.
-        NotSupported: This kernel cannot page the memory.
+        NotSupported: This kernel cannot page the memory, or over 64 nodes would share it.
 
     >>> import mmap
     >>> with weft.start_pager(mmap.mmap(-1, 8192), 8192, node_id=0, total_nodes=1) as pager:
@@ -466,7 +496,7 @@ def start_pager(
         raise BadArgument(f"there is no node {node_id}: {total_nodes} nodes are numbered from 0")
     choice = SharingChoice.read(sharing, name, total_nodes)
     with contextlib.ExitStack() as undo:
-        memory = _Memory(base, size_bytes)
+        memory = _Memory(base, size_bytes, choice.mode)
         undo.callback(memory.release)
         cluster = undo.enter_context(connect(coordinator_url, secret=secret))
         listen_host, host = (host, host) if host else _default_addresses(cluster.url)

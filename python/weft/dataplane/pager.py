@@ -152,6 +152,10 @@ class Pager:
         )
         return structs.replace(stats, hot_pages=hot_pages)
 
+    def fetch_scattered(self) -> None:
+        """Before leaving the range, fetch the remote pages that `stop` could not make raise SIGBUS."""
+        self._running().fetch_scattered()
+
     def stop(self) -> None:
         """End the fault threads and stop serving peers. Stopping twice is harmless.
 

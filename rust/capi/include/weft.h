@@ -143,12 +143,12 @@ weft_pager_t *weft_start_pager(void *base, size_t size, uint32_t node_id, const 
  * there, and looks up the others'. coordinator_url is like "http://10.0.0.1:8080", a comma-separated list of such, or
  * NULL for WEFT_COORDINATOR. The pager follows a failover between coordinators. The node
  * must be in the cluster already, for example by POST /nodes. Without WEFT_HOST it listens at the address that reaches the
- * coordinator. Pagers with the same size, total_nodes and WEFT_PAGER_RANGE share one directory, so no owner needs to be set;
- * WEFT_PAGER_SHARING=coherent also invalidates copies. Pages whose owner is set come by RDMA where both ends have a device
+ * coordinator. Pagers with the same size, total_nodes and WEFT_PAGER_RANGE share their pages: every read sees the last write,
+ * and no owner needs to be set. WEFT_PAGER_SHARING selects another mode. Pages come by RDMA where both ends have a device
  * (WEFT_RDMA). */
 weft_pager_t *weft_join_pager(void *base, size_t size, uint32_t node_id, uint32_t total_nodes,
                               const char *coordinator_url);
-/* Ends the pager, after handing the shared pages that only it has to another.
+/* Ends the pager, after handing the shared pages that only it has to another. Fails if none takes them.
  * Pages that are here stay; touching one that was never fetched from its owner is then SIGBUS. */
 int weft_pager_stop(weft_pager_t *pager);
 
@@ -159,7 +159,8 @@ int weft_pager_set_peer(weft_pager_t *pager, uint32_t node_id, const char *ip, i
 
 /* The node that owns a page; WEFT_PAGE_UNOWNED; or less than that for a wrong page, or if a peer does not respond. */
 int64_t weft_pager_owner(weft_pager_t *pager, uint64_t page);
-/* Sets the owner of a page that was not touched here yet, for this process. Fails in a coherent range. */
+/* Sets the owner of a page that was not touched here yet, for this process. In a coherent range, it claims an unowned
+ * page for this node, and otherwise only checks the owner. */
 int weft_pager_set_owner(weft_pager_t *pager, uint64_t page, int64_t node_id);
 /* How many faults were answered here, and by peers. Each may be NULL. */
 int weft_pager_faults(weft_pager_t *pager, uint64_t *local, uint64_t *remote);

@@ -18,7 +18,7 @@ use crate::coordinator::Coordinator;
 use crate::handles::fail_with;
 use crate::peer_finder::{Member, PeerFinder};
 use crate::peers::Peers;
-use crate::range_record::{Application, Choice, Owners, RangeRecord};
+use crate::range_record::{Application, Owners, RangeRecord, read_mode};
 use crate::{handle, status, text, variables};
 
 /// How long the pager's threads have to end; a fault in progress ends by its own deadline.
@@ -49,7 +49,7 @@ pub struct PagerNode {
 ///
 /// # Safety
 ///
-/// The range must be private anonymous memory that stays mapped until the pager is stopped.
+/// The range must be anonymous memory that stays mapped until the pager is stopped.
 pub unsafe fn start_pager(
     base: *mut u8,
     len: usize,
@@ -67,26 +67,9 @@ impl PagerNode {
         if node >= total_nodes {
             return Err(format!("there is no node {node}: {total_nodes} nodes are numbered from 0"));
         }
-        let (coordinator, choice) =
-            (Arc::new(Coordinator::at(url, &variables::secret()?)?), Choice::read(total_nodes)?);
-        let mut started =
-            Self::start(span, node, Some(&coordinator.cluster_id()?), coordinator.own_address(), choice.mode)?;
-        let (peers, pager) = (Arc::clone(&started.peers), Arc::clone(&started.pager));
-        let join = || {
-            let Some(range) = started.pager.range().filter(|_| choice.mode.is_some()) else { return Ok(None) };
-            let endpoint = &started.peers.endpoint;
-            let application =
-                Application::new(span.len(), total_nodes, node, endpoint.identity().incarnation, endpoint.address())?;
-            let record = RangeRecord::join(&coordinator, range, &application)?;
-            if record.is_none() {
-                choice.give_way("the coordinator is too old for shared pages, and needs an upgrade")?;
-                range.join_alone().map_err(|error| error.to_string())?;
-            }
-            Ok(record)
-        };
-        let member =
-            Member { coordinator: Arc::clone(&coordinator), total_nodes, peers, pager, registered: None, record: None };
-        let found = started.peers.use_rdma().and_then(|()| PeerFinder::start(member, join));
+        let (coordinator, mode) = (Arc::new(Coordinator::at(url, &variables::secret()?)?), read_mode(total_nodes)?);
+        let mut started = Self::start(span, node, Some(&coordinator.cluster_id()?), coordinator.own_address(), mode)?;
+        let found = started.register(&coordinator, total_nodes, mode);
         started.consult(Some(coordinator));
         match found {
             Ok(finder) => started.finder = Some(finder),
@@ -98,6 +81,30 @@ impl PagerNode {
         Ok(started)
     }
 
+    /// Registers with the coordinator, and joins the range.
+    fn register(
+        &self,
+        coordinator: &Arc<Coordinator>,
+        total_nodes: u32,
+        mode: Option<Mode>,
+    ) -> Result<PeerFinder, String> {
+        let (peers, pager) = (Arc::clone(&self.peers), Arc::clone(&self.pager));
+        let mut joining = None;
+        if let Some(range) = self.pager.range().filter(|_| mode.is_some()) {
+            let (size, incarnation) = (pager.span().len(), peers.endpoint.identity().incarnation);
+            let application = Application::new(size, total_nodes, peers.node, incarnation, peers.endpoint.address())?;
+            // First, because registering replaces the address of a running pager.
+            application.check(coordinator, range)?;
+            joining = Some((range, application));
+        }
+        peers.use_rdma()?;
+        let member =
+            Member { coordinator: Arc::clone(coordinator), total_nodes, peers, pager, registered: None, record: None };
+        PeerFinder::start(member, || {
+            joining.map(|(range, application)| RangeRecord::join(coordinator, range, &application)).transpose()
+        })
+    }
+
     fn start(
         span: Span,
         node: u32,
@@ -105,6 +112,8 @@ impl PagerNode {
         host: Option<IpAddr>,
         mode: Option<Mode>,
     ) -> Result<Self, String> {
+        let options = Options::of_start_pager().map_err(|error| error.to_string())?;
+        weft_pager::prepare_memory(span, mode).map_err(|error| error.to_string())?;
         let directory =
             ClaimedPages::directory_of(span).map_err(|error| format!("the memory cannot be served: {error}"))?;
         let peers = Arc::new(Peers::listen(node, cluster_id, host, Arc::clone(&directory))?);
@@ -115,7 +124,7 @@ impl PagerNode {
             Arc::clone(&directory),
             Some(Arc::clone(&peers.source) as Arc<_>),
             Some(Sharing { mode, node, network }),
-            &Options::default(),
+            &options,
         )
         .map_err(|error| error.to_string())?;
         ClaimedPages::serve(peers.endpoint.server().store(), node, span, &peers.source, mode == Some(Mode::Coherent))
@@ -131,7 +140,7 @@ impl PagerNode {
                 peers.expect(node, coordinator);
             }
         });
-        self.directory.consult(Box::new(Owners { range: self.pager.range().cloned(), find_peer }));
+        self.directory.consult(Box::new(Owners { range: self.pager.range().map(SharedRange::patient), find_peer }));
     }
 
     /// The port at which peers read this memory.
@@ -161,11 +170,14 @@ impl PagerNode {
 
     /// Ends the pager, and hands the pages that only it has to another. Pages that are here stay; touching one that was never fetched from its owner is then SIGBUS.
     pub fn stop(self) -> Result<(), String> {
+        self.pager.fetch_scattered();
+        // Meanwhile the finder still learns of nodes that are removed.
+        let left = self.pager.range().map_or(Ok(()), |range| range.leave(|| true));
         drop(self.finder);
         ClaimedPages::withdraw(self.peers.endpoint.server().store(), self.peers.node);
         let closed = self.pager.close(Instant::now() + CLOSE_DEADLINE);
         self.peers.endpoint.close();
-        closed.map_err(|error| error.to_string())
+        left.and(closed).map_err(|error| error.to_string())
     }
 
     fn page(&self, page: u64) -> Result<u64, String> {
@@ -263,8 +275,13 @@ pub unsafe extern "C" fn weft_pager_set_owner(pager: *mut PagerNode, page: u64, 
         Ok(node) if node < NODES_MAX => Owner::Remote(node),
         _ => return fail_with(format!("node_id must be below {NODES_MAX}, not {node_id}"), -1),
     };
-    let allowed = pager.pager.range().map_or(Ok(()), SharedRange::check_set_owner).map_err(|error| error.to_string());
-    status(allowed.and(pager.page(page)).map(|page| pager.directory.set_owner(page, owner)))
+    status(pager.page(page).and_then(|page| match pager.pager.range().filter(|range| range.mode() == Mode::Coherent) {
+        Some(range) => range.confirm_owner(page, owner).map(drop).map_err(|error| error.to_string()),
+        None => {
+            pager.directory.set_owner(page, owner);
+            Ok(())
+        }
+    }))
 }
 
 #[unsafe(no_mangle)]

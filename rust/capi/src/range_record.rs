@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use weft_pager::{Listing, PagerError, Registry, SharedRange};
 use weft_paging::directory::{Authority, Owner};
 use weft_paging::sharing::{MEMBERS_MAX, Mode, Serial};
+use weft_sys::exit_status;
 use weft_sys::lock::MutexExt;
 
 use crate::coordinator::Coordinator;
@@ -14,42 +15,25 @@ use crate::variables;
 
 const SHARING: &str = "WEFT_PAGER_SHARING";
 const RANGE: &str = "WEFT_PAGER_RANGE";
+const WITHOUT_SHARING: &str = "set WEFT_PAGER_SHARING=off and the owner of each page";
 
-/// The ranges of this process, each with the pager's application.
-static JOINED: Mutex<Vec<(Application, SharedRange)>> = Mutex::new(Vec::new());
+/// The ranges of this process, each with its pager's incarnation.
+static JOINED: Mutex<Vec<(String, SharedRange)>> = Mutex::new(Vec::new());
 
-/// How a pager is to share its pages.
-#[derive(Clone, Copy)]
-pub struct Choice {
-    pub mode: Option<Mode>,
-    /// Whether the user has chosen it. The default gives way where it would stop a program that ran before.
-    is_explicit: bool,
+/// What `WEFT_PAGER_SHARING` says, for a range of `total_nodes`; `None` for `off`.
+pub fn read_mode(total_nodes: u32) -> Result<Option<Mode>, String> {
+    let name = variables::text_of(SHARING)?.to_lowercase();
+    // A single node is coherent without a protocol.
+    let mode = if name.is_empty() { (total_nodes > 1).then_some(Mode::Coherent) } else { Mode::parse(&name)? };
+    if mode.is_some() && total_nodes as usize > MEMBERS_MAX {
+        return Err(format!(
+            "at most {MEMBERS_MAX} nodes can share pages, not {total_nodes}; use fewer, or {WITHOUT_SHARING}"
+        ));
+    }
+    Ok(mode)
 }
 
-impl Choice {
-    /// What `WEFT_PAGER_SHARING` says, for a range of `total_nodes`.
-    pub fn read(total_nodes: u32) -> Result<Self, String> {
-        let name = variables::text_of(SHARING)?.to_lowercase();
-        let (is_explicit, default) = (!name.is_empty(), (total_nodes > 1).then_some(Mode::FirstTouch));
-        let choice = Self { mode: if is_explicit { Mode::parse(&name)? } else { default }, is_explicit };
-        if choice.mode.is_some() && total_nodes as usize > MEMBERS_MAX {
-            choice.give_way(&format!("at most {MEMBERS_MAX} nodes can share pages, not {total_nodes}"))?;
-            return Ok(Self { mode: None, ..choice });
-        }
-        Ok(choice)
-    }
-
-    /// Pages cannot be shared for this reason: an error if the user has asked for it, and otherwise a warning.
-    pub fn give_way(self, reason: &str) -> Result<(), String> {
-        if self.is_explicit {
-            return Err(format!("{reason}; or set {SHARING}=off"));
-        }
-        eprintln!("weft: {reason}; a page that another node has written reads as zeros until its owner is set");
-        Ok(())
-    }
-}
-
-#[derive(Clone, Serialize)]
+#[derive(Serialize)]
 pub struct Application {
     name: String,
     size_bytes: usize,
@@ -68,23 +52,13 @@ impl Application {
         incarnation: u64,
         address: SocketAddr,
     ) -> Result<Self, String> {
-        let first =
+        let name =
             Some(variables::text_of(RANGE)?).filter(|name| !name.is_empty()).unwrap_or_else(|| "default".to_owned());
-        let is_taken = |name: &String| {
-            let is_same = |other: &Self| {
-                (&other.name, other.size_bytes, other.total_nodes, other.node_id)
-                    == (name, size_bytes, total_nodes, node_id)
-            };
-            JOINED.lock_unpoisoned().iter().any(|(other, range)| range.is_of_this_process() && is_same(other))
-        };
-        let mut names = std::iter::once(first.clone()).chain((2..).map(|number| format!("{first}.{number}")));
-        let (name, incarnation) =
-            (names.find(|name| !is_taken(name)).expect("they never end"), format!("{incarnation:016x}"));
-        if name != first {
-            eprintln!(
-                "weft: this process has another pager of that size as node {node_id}, so this one joins the range {name}"
-            );
+        let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
+        if name.len() > 64 || !name.chars().all(is_allowed) {
+            return Err(format!("{RANGE} must be 1 to 64 letters, digits, dots, dashes or underscores, not {name:?}"));
         }
+        let incarnation = format!("{incarnation:016x}");
         Ok(Self {
             name,
             size_bytes,
@@ -94,6 +68,18 @@ impl Application {
             host: address.ip().to_string(),
             port: address.port(),
         })
+    }
+
+    /// Checks that the coordinator has ranges, and that no running pager has this one's place.
+    pub fn check(&self, coordinator: &Coordinator, range: &SharedRange) -> Result<(), String> {
+        let path = format!("/ranges/{}-{}-{}", self.name, self.size_bytes, self.total_nodes);
+        let info: RangeInfo = coordinator.get_if_supported(&path)?.ok_or_else(|| {
+            format!(
+                "the coordinator is older than 0.5.0, and a pager of {} needs it to share pages; upgrade it, or {WITHOUT_SHARING}",
+                env!("CARGO_PKG_VERSION")
+            )
+        })?;
+        range.check_vacant(&info.listing()).map_err(|error| error.to_string())
     }
 }
 
@@ -135,15 +121,13 @@ pub struct RangeRecord {
 }
 
 impl RangeRecord {
-    /// Registers and joins. Returns `None` if the coordinator's version has no ranges.
+    /// Registers and joins.
     pub fn join(
         coordinator: &Arc<Coordinator>,
         range: &SharedRange,
         application: &Application,
-    ) -> Result<Option<Self>, String> {
-        let Some(info): Option<RangeInfo> = coordinator.post_if_supported("/ranges", application)? else {
-            return Ok(None);
-        };
+    ) -> Result<Self, String> {
+        let info: RangeInfo = coordinator.create("/ranges", application)?;
         let serial = info
             .members
             .iter()
@@ -157,11 +141,12 @@ impl RangeRecord {
             incarnation: application.incarnation.clone(),
         };
         range.join(serial, info.listing(), &record)?;
-        JOINED.lock_unpoisoned().push((application.clone(), range.clone()));
+        JOINED.lock_unpoisoned().push((application.incarnation.clone(), range.clone()));
+        exit_status::watch();
         static REGISTERED: Once = Once::new();
         // SAFETY: the function takes no arguments, and stays loaded until it has been called.
         REGISTERED.call_once(|| _ = unsafe { libc::atexit(leave_at_exit) });
-        Ok(Some(record))
+        Ok(record)
     }
 
     fn member_path(&self, serial: Serial) -> String {
@@ -187,20 +172,26 @@ impl Registry for RangeRecord {
 
 impl Drop for RangeRecord {
     fn drop(&mut self) {
-        self.range.leave();
-        JOINED.lock_unpoisoned().retain(|(application, _)| application.incarnation != self.incarnation);
+        // The program's call that stops the pager has left already, and reports the result.
+        let _ = self.range.leave(|| false);
+        JOINED.lock_unpoisoned().retain(|(incarnation, _)| *incarnation != self.incarnation);
         self.coordinator.try_delete(&self.member_path(self.serial));
     }
 }
 
-/// A program that exits without stopping its pagers hands their pages over too.
+/// A program that exits without stopping its pagers hands their pages over too, or else exits with status 1.
 extern "C" fn leave_at_exit() {
     // In a forked child, a thread that no longer exists may have the lock.
     let joined = JOINED.try_lock().map(|joined| joined.clone());
-    joined.into_iter().flatten().for_each(|(_, range)| range.leave());
+    for error in joined.into_iter().flatten().filter_map(|(_, range)| range.leave(|| true).err()) {
+        eprintln!("weft: {error}");
+        // SAFETY: a null pointer stands for all streams. Changing the status skips the C library's own flush.
+        unsafe { libc::fflush(std::ptr::null_mut()) };
+        exit_status::fail();
+    }
 }
 
-/// Answers for the pages that are not in a directory's table. The pager API's calls cannot fail, so an error is printed.
+/// Answers for the pages that are not in a directory's table. The pager API's calls cannot fail, so an error is a panic.
 pub struct Owners {
     pub range: Option<SharedRange>,
     /// Looks a peer's address up, if it is not known.
@@ -208,34 +199,32 @@ pub struct Owners {
 }
 
 impl Owners {
-    fn ask<T>(&self, question: impl FnOnce(&SharedRange) -> Result<T, PagerError>, otherwise: T) -> Option<T> {
+    fn ask<T>(&self, question: impl FnOnce(&SharedRange) -> Result<T, PagerError>) -> Option<T> {
         match question(self.range.as_ref()?) {
             Ok(answer) => Some(answer),
             Err(PagerError::Closed) => None,
-            Err(error) => {
-                eprintln!("weft: {error}");
-                Some(otherwise)
-            }
+            Err(error) => panic!("{error}"),
         }
     }
 }
 
 impl Authority for Owners {
     fn get_owner(&self, page: u64) -> Option<Owner> {
-        self.ask(|range| range.get_owner(page), Owner::Unknown)
+        self.ask(|range| range.get_owner(page))
     }
 
     fn claim_page(&self, page: u64) -> Option<bool> {
-        self.ask(|range| range.claim_page(page), false)
+        self.ask(|range| range.claim_page(page))
     }
 
-    fn before_set_owner(&self, owner: Owner) {
-        if let Some(Err(error)) = self.range.as_ref().map(SharedRange::check_set_owner) {
-            panic!("{error}");
+    fn set_owner(&self, page: u64, owner: Owner) -> bool {
+        if self.ask(|range| range.confirm_owner(page, owner)) == Some(true) {
+            return true;
         }
         if let Owner::Remote(node) = owner {
             (self.find_peer)(node);
         }
+        false
     }
 }
 

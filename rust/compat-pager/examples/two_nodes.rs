@@ -32,7 +32,7 @@ fn main() -> Result<()> {
         println!("node 1 has {} pages", pager.directory().page_count());
         std::io::stdin().read_to_end(&mut Vec::new())?;
     } else {
-        // Without this, the pages come from their owner too, but never by RDMA.
+        // Optional, unless WEFT_PAGER_SHARING is `off`.
         (0..PAGES as u64).for_each(|page| pager.directory().set_owner(page, PageOwner::Remote(1)));
         let right =
             guest_mem.chunks(PAGE_SIZE).enumerate().filter(|(page, bytes)| *bytes == [*page as u8; PAGE_SIZE]).count();

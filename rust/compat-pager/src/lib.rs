@@ -14,13 +14,13 @@ pub use weft_paging::statistics::Snapshot as PagerStats;
 /// Starts a pager over `len` bytes at `base`, as node `node_id` of `total_nodes`. The node must be in the coordinator's
 /// cluster. The pager registers its endpoint there, and looks up its peers'.
 ///
-/// Pagers with the same `len` and `total_nodes` share their pages: the first write claims a page, and another node's first touch
-/// fetches a copy. With `WEFT_PAGER_SHARING=coherent`, every read sees the last write.
+/// Pagers with the same `len` and `total_nodes` share their pages: every read sees the last write. `WEFT_PAGER_SHARING`
+/// selects another mode.
 ///
 /// The memory must be whole anonymous pages that stay mapped while the pager runs. Peers read it.
 ///
 /// # Errors
-/// The coordinator does not answer or know the node, there is no secret, or this kernel cannot page the memory.
+/// The coordinator does not answer or know the node, there is no secret, or this memory cannot be shared in that mode.
 #[expect(clippy::not_unsafe_ptr_arg_deref, reason = "the pager API's programs call it without `unsafe`")]
 pub fn start_pager(
     base: *mut u8,
@@ -90,7 +90,8 @@ pub struct PagerControl {
 }
 
 impl PagerControl {
-    /// Which node owns each page. An owner that is set before a page is touched here overrides the range, in this process.
+    /// Which node owns each page. Its calls wait out an outage, and then panic. So does setting an owner that contradicts a
+    /// coherent range.
     pub fn directory(&self) -> &PageDirectory {
         &self.directory
     }

@@ -1,5 +1,6 @@
 //! `SharedRange`: a pager's place among the pagers that share its pages, for Python.
 
+use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use weft_pager::{Listing, PagerError, Registry};
 use weft_paging::sharing::Serial;
@@ -41,8 +42,8 @@ impl SharedRange {
         py.detach(|| self.0.join(serial, listing_of(listing), &PyRegistry(registry)))
     }
 
-    fn join_alone(&self, py: Python<'_>) -> PyResult<()> {
-        py.detach(|| self.0.join_alone()).map_err(errors::pager)
+    fn check_vacant(&self, py: Python<'_>, listing: PyListing) -> PyResult<()> {
+        py.detach(|| self.0.check_vacant(&listing_of(listing))).map_err(errors::pager)
     }
 
     fn refresh(&self, py: Python<'_>, registry: Py<PyAny>) -> PyResult<()> {
@@ -57,8 +58,20 @@ impl SharedRange {
             .collect()
     }
 
-    fn leave(&self, py: Python<'_>) {
-        py.detach(|| self.0.leave());
+    /// While it waits for an unresponsive node, Ctrl-C ends the wait, and the `registry` is asked whether that was removed.
+    fn leave(&self, py: Python<'_>, registry: Py<PyAny>) -> PyResult<()> {
+        let registry = PyRegistry(registry);
+        let mut interruption = Ok(());
+        let may_wait = || {
+            let refreshed = self.0.refresh(&registry);
+            interruption = Python::attach(|py| match refreshed {
+                Err(error) if !error.is_instance_of::<PyException>(py) => Err(error),
+                _ => py.check_signals(),
+            });
+            interruption.is_ok()
+        };
+        let left = py.detach(|| self.0.leave(may_wait));
+        interruption.and(left.map_err(errors::pager))
     }
 }
 

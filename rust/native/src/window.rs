@@ -240,6 +240,8 @@ impl Window {
         py.detach(|| {
             // SAFETY: `start_pager` requires its caller to keep the range mapped until `stop`, which is when this ends.
             let span = unsafe { Span::from_raw(base as *mut u8, len) };
+            let pager_options = Options::of_start_pager().map_err(errors::pager)?;
+            weft_pager::prepare_memory(span, mode).map_err(errors::pager)?;
             let directory = ClaimedPages::directory_of(span)
                 .map_err(|error| errors::system_or_argument("the memory could not be looked at", &error))?;
             let source = Arc::new(ClaimedSource::new(Arc::clone(&directory), identity, options));
@@ -250,7 +252,7 @@ impl Window {
                 Arc::clone(&directory),
                 Some(Arc::clone(&source) as Arc<_>),
                 Some(Sharing { mode, node: node_id, network }),
-                &Options::default(),
+                &pager_options,
             )
             .map_err(errors::pager)?;
             ClaimedPages::serve(server.server().store(), node_id, span, &source, mode == Some(Mode::Coherent))
@@ -607,16 +609,24 @@ impl Window {
             .map_err(errors::pager)
     }
 
-    fn set_owner(&self, page: u64, node_id: Option<&str>) -> PyResult<()> {
+    fn set_owner(&self, py: Python<'_>, page: u64, node_id: Option<&str>) -> PyResult<()> {
         let (directory, own) = self.directory()?;
         check_page(directory, page)?;
-        self.pager()?.range().map_or(Ok(()), |range| range.check_set_owner()).map_err(errors::pager)?;
         let owner = match node_id.map(node_number).transpose()? {
             None => Owner::Unknown,
             Some(node) if node == own => Owner::Local,
             Some(node) => Owner::Remote(node),
         };
-        directory.set_owner(page, owner);
+        let range = self.pager()?.range().cloned();
+        if !py.detach(|| range.map_or(Ok(false), |range| range.confirm_owner(page, owner))).map_err(errors::pager)? {
+            directory.set_entry(page, owner);
+        }
+        Ok(())
+    }
+
+    fn fetch_scattered(&self, py: Python<'_>) -> PyResult<()> {
+        let pager = self.pager()?;
+        py.detach(|| pager.fetch_scattered());
         Ok(())
     }
 

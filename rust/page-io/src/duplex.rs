@@ -46,8 +46,6 @@ pub trait Duplex: AsFd + Send {
 pub enum DialError {
     /// Its process has exited.
     Dead,
-    /// What listens at its address has another secret or protocol. This is the cause.
-    Stranger(String),
     /// It may be alive. This is the cause.
     Unreachable(String),
 }

@@ -73,8 +73,8 @@ pub struct Taken {
 /// The memory that pages are taken from.
 #[derive(Clone, Copy)]
 pub struct Source<'a> {
-    /// Its messages are read meanwhile, but not handled.
-    pub uffd: &'a Uffd,
+    /// Its messages are read meanwhile, but not handled. `None` for memory whose address the program does not know.
+    pub uffd: Option<&'a Uffd>,
     /// This process's page map.
     pub pagemap: &'a Pagemap,
     /// Whether one of them says that the program has moved or unmapped some of the pages.

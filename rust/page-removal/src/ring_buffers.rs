@@ -37,7 +37,7 @@ pub(super) struct RingBuffers {
 pub(super) struct Guarded<'a> {
     unpinned: Pages,
     protected: u64,
-    uffd: &'a Uffd,
+    uffd: Option<&'a Uffd>,
 }
 
 impl RingBuffers {
@@ -49,8 +49,9 @@ impl RingBuffers {
     ///
     /// # Errors
     /// This process's pages cannot be evicted safely.
-    pub fn guard<'a>(&mut self, pages: Pages, uffd: &'a Uffd) -> io::Result<Guarded<'a>> {
+    pub fn guard<'a>(&mut self, pages: Pages, uffd: Option<&'a Uffd>) -> io::Result<Guarded<'a>> {
         let mut guarded = Guarded { unpinned: pages, protected: 0, uffd };
+        let Some(uffd) = uffd else { return Ok(guarded) };
         // The gate, which pins the memory of system calls, refuses io_uring.
         if pages.bits == 0 || call_pins::are_in_use() || !self.rings.are_in_use() {
             return Ok(guarded);
@@ -83,7 +84,9 @@ impl Guarded<'_> {
 
     /// Makes these pages writable again.
     pub fn release(&mut self, bits: u64) {
-        protect(self.uffd, self.unpinned.with(self.protected & bits), false);
+        if let Some(uffd) = self.uffd {
+            protect(uffd, self.unpinned.with(self.protected & bits), false);
+        }
         self.protected &= !bits;
     }
 }

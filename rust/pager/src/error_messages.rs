@@ -12,6 +12,9 @@ use crate::announcer::AWAIT_OR_REMOVE;
 pub(crate) const ALLOW_USERFAULTFD: &str =
     "enable userfaultfd, in a container with `--device /dev/userfaultfd` (see `weft doctor`)";
 
+/// The way out for a program that cannot be coherent.
+pub(crate) const OTHER_MODES: &str = "give up coherence with sharing=\"first-touch\" or \"off\" (WEFT_PAGER_SHARING)";
+
 /// A page that could not be had from its home node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageUnavailable {
@@ -91,6 +94,8 @@ pub enum PagerError {
         /// What is known of the cause.
         cause: String,
     },
+    /// A stopping pager has given up handing its pages over, for this reason.
+    NotHandedOver(Box<Self>),
     /// The pager is no longer a member of its range.
     NotMember,
     /// A system call failed unexpectedly.
@@ -114,7 +119,7 @@ impl PagerError {
             Self::Closed | Self::NotMember => "closed",
             Self::Unavailable(_) => "page_unavailable",
             Self::NotFlushed { errors, .. } => errors[0].code,
-            Self::TimedOut { .. } | Self::Unanswered { .. } => "timed_out",
+            Self::TimedOut { .. } | Self::Unanswered { .. } | Self::NotHandedOver(_) => "timed_out",
             Self::System { .. } => "internal",
         }
     }
@@ -199,6 +204,9 @@ impl fmt::Display for PagerError {
             Self::TimedOut { what } => write!(formatter, "{what} timed out"),
             Self::Unanswered { nodes, cause } => {
                 write!(formatter, "the shared range waits for node {nodes}: {cause}. {AWAIT_OR_REMOVE}")
+            }
+            Self::NotHandedOver(cause) => {
+                write!(formatter, "the pager has stopped without handing all its pages over: {cause}")
             }
             Self::NotMember => {
                 formatter.write_str("this pager has left its range, or its node was removed or restarted")

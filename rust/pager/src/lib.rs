@@ -56,3 +56,4 @@ pub use private_pages::storing::PrivateSink;
 pub use residency::share_of_free_memory::fitting_limit;
 pub use sharing::registry::{Listing, Registry};
 pub use sharing::shared_range::SharedRange;
+pub use sharing::terms::prepare_memory;

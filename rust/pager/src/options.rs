@@ -19,6 +19,10 @@ const LOOPS_MAX: usize = 4;
 /// Threads of a program that are served inline at the same time.
 pub(crate) const SERVERS: usize = 8;
 
+/// How long the pagers of `start_pager` wait for a node that does not respond, as `weft run` does for a lender.
+const OUTAGE_TIMEOUT_VARIABLE: &str = "WEFT_PAGER_OUTAGE_TIMEOUT";
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// The smallest budget of local memory: twice what a fault loop has in flight by default.
 pub const LOCAL_BYTES_MIN: u64 = 8 << 20;
 
@@ -102,6 +106,21 @@ pub struct Options {
 }
 
 impl Options {
+    /// The options of `start_pager`.
+    ///
+    /// # Errors
+    /// The variable for the outage timeout is invalid.
+    pub fn of_start_pager() -> Result<Self, PagerError> {
+        let text = std::env::var_os(OUTAGE_TIMEOUT_VARIABLE).unwrap_or_default();
+        let outage_timeout = match text.to_string_lossy().trim() {
+            "" => OUTAGE_TIMEOUT,
+            text => Duration::from_secs(text.parse::<u16>().map(u64::from).map_err(|_| PagerError::BadArgument {
+                detail: format!("{OUTAGE_TIMEOUT_VARIABLE} must be 0 to {} seconds, not {text:?}", u16::MAX),
+            })?),
+        };
+        Ok(Self { outage_timeout, ..Self::default() })
+    }
+
     /// Refuses values with which no fault could be served.
     ///
     /// # Errors

@@ -26,6 +26,11 @@ fn check_page_size(bytes: usize) -> Result<(), PagerError> {
     Err(PagerError::page_size(bytes))
 }
 
+/// Whether a window is served by signals. On ARM64, a userfaultfd cannot protect coherent pages before Linux 6.10.
+pub(crate) fn needs_signals(is_coherent: bool) -> bool {
+    Uffd::is_unavailable() || is_coherent && Uffd::supported().is_ok_and(|found| !found.has(Features::WRITE_PROTECT))
+}
+
 /// Opens a userfaultfd with the features that a window needs. `method` is for one whose written pages can be evicted.
 pub(crate) fn open_uffd(
     mode: RegionMode,

@@ -45,8 +45,8 @@ pub trait Authority: Send + Sync + std::fmt::Debug {
     fn get_owner(&self, page: u64) -> Option<Owner>;
     /// Whether a claim in the shared range has succeeded; `None` if there is no range.
     fn claim_page(&self, page: u64) -> Option<bool>;
-    /// The program is about to set the owner of a page.
-    fn before_set_owner(&self, owner: Owner);
+    /// The program sets the owner of a page. Returns `false` if the table has to record that.
+    fn set_owner(&self, page: u64, owner: Owner) -> bool;
 }
 
 type Chunk = Box<[AtomicU32]>;
@@ -139,11 +139,13 @@ impl PageDirectory {
     /// Sets the owner of `page`, replacing any previous one.
     ///
     /// # Panics
-    /// If `page` is outside the window, or the node's number is one of the four largest 32-bit numbers, or the range is
-    /// coherent.
+    /// If `page` is outside the window, or the node's number is one of the four largest 32-bit numbers, or a coherent
+    /// range has another owner.
     pub fn set_owner(&self, page: u64, owner: Owner) {
-        self.authority.get().into_iter().for_each(|authority| authority.before_set_owner(owner));
-        self.set_entry(page, owner);
+        let authority = self.authority.get().filter(|_| page < self.pages);
+        if !authority.is_some_and(|authority| authority.set_owner(page, owner)) {
+            self.set_entry(page, owner);
+        }
     }
 
     /// The same, without telling the authority.

@@ -42,6 +42,7 @@ pub mod reserved_addresses;
 pub mod scoped_workers;
 pub mod scratch_file;
 pub mod secret_files;
+pub mod shared_mappings;
 pub mod signal;
 pub mod skipped_tests;
 pub mod socket;

@@ -13,7 +13,7 @@ use crate::swap;
 use crate::watched::bounds;
 
 /// Each covered range splits a mapping in two more, and a process may have 65,530.
-const RUNS_MAX: usize = 16_384;
+pub const RUNS_MAX: usize = 16_384;
 /// Pages for which one system call asks whether they are present.
 const ASKED_PAGES: usize = 4096;
 

@@ -14,6 +14,8 @@ pub struct MappingKind {
     pub is_shared: bool,
     /// Whether any is locked.
     pub is_locked: bool,
+    /// Whether any has pages in swap.
+    pub has_swapped: bool,
 }
 
 impl MappingKind {
@@ -24,6 +26,7 @@ impl MappingKind {
     pub fn of(span: Span) -> io::Result<Self> {
         let (first, end) = (span.base() as usize, (span.base() as usize).saturating_add(span.len()));
         let (mut sizes, mut flags, mut is_inside) = (Vec::new(), String::new(), false);
+        let mut has_swapped = false;
         for line in io::BufReader::new(std::fs::File::open("/proc/self/smaps")?).split(b'\n') {
             let line = line.map(|line| String::from_utf8_lossy(&line).into_owned())?;
             match (bounds(&line), line.split_once(':')) {
@@ -33,12 +36,13 @@ impl MappingKind {
                     sizes.extend(size.trim_end_matches("kB").trim().parse().map(|kibibytes: usize| kibibytes << 10));
                 }
                 (_, Some(("VmFlags", more))) if is_inside => flags += more,
+                (_, Some(("Swap", size))) if is_inside => has_swapped |= size.trim() != "0 kB",
                 _ => {}
             }
         }
         sizes.dedup();
         let has = |wanted| flags.split_ascii_whitespace().any(|flag| flag == wanted);
         let page_bytes = (sizes.len() < 2).then(|| sizes.pop().unwrap_or(PAGE_BYTES));
-        Ok(Self { page_bytes, is_shared: has("ms"), is_locked: has("lo") })
+        Ok(Self { page_bytes, is_shared: has("ms"), is_locked: has("lo"), has_swapped })
     }
 }

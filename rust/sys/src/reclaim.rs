@@ -139,15 +139,27 @@ fn try_reclaim() -> io::Result<[bool; 3]> {
 /// Whether a page that is write-protected while the kernel refers to it stays the same page. From Linux 5.9 to 5.18, the next
 /// write copies it, and later writes through a pin go to a page that the program no longer has.
 pub fn protection_keeps_pins() -> bool {
+    keeps_pins(|page| {
+        let uffd = Uffd::open(Features::WRITE_PROTECT)?;
+        uffd.register(page, true)?;
+        let protect =
+            |on| uffd.protect(page.base() as u64, PAGE_BYTES, on).map_err(|_| io::ErrorKind::Unsupported.into());
+        [true, false].into_iter().try_for_each(protect)
+    })
+}
+
+/// The same for a page that loses its permissions, and gets them back.
+pub fn hiding_keeps_pins() -> bool {
+    keeps_pins(|page| page.forbid().and_then(|()| page.allow_writing()))
+}
+
+fn keeps_pins(change: impl FnOnce(Span) -> io::Result<()>) -> bool {
     let probe = || -> io::Result<bool> {
-        let (uffd, memory) = (Uffd::open(Features::WRITE_PROTECT)?, Mapping::missing(PAGE_BYTES, true)?);
+        let memory = Mapping::missing(PAGE_BYTES, true)?;
         let (page, held) = (memory.span(), HeldPages::new(PAGE_BYTES)?);
         page.copy_from(&[1]);
-        uffd.register(page, true)?;
         held.hold(page);
-        if [true, false].into_iter().any(|on| uffd.protect(page.base() as u64, PAGE_BYTES, on).is_err()) {
-            return Ok(false);
-        }
+        change(page)?;
         page.copy_from(&[2]);
         let mut first = [0];
         held.release(&mut [IoSliceMut::new(&mut first)]).map(|()| first == [2])

@@ -20,6 +20,9 @@ from weft.model.errors import BadArgument
 
 pytestmark = pytest.mark.process
 
+IN_PLACE = {"WEFT_PAGER_SHARING": "first-touch"}
+"""A mode in which the pages whose owner was set are read in place."""
+
 
 def register(pool: Pool, *node_ids: int) -> None:
     """Register nodes with numbers as ids."""
@@ -106,6 +109,7 @@ def rust_example(name: str, package: str) -> Path:
 def test_pages_come_by_rdma_until_the_device_is_removed(pool: Pool, slot: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "device").touch()
     register(pool, 0, 1)
+    slot = slot | IN_PLACE
     start_pager(pool, 1).kill()  # Its next run must not lose its device's record.
     owner = start_pager(pool, 1, **slot)
     ask(owner, "own 100 800", "owned")
@@ -135,6 +139,7 @@ def test_rust_programs_of_the_pager_api_run(pool: Pool, slot: dict[str, str], tm
     # The secret is where a coordinator of this user keeps it.
     (tmp_path / "secret").touch(0o600)
     (tmp_path / "secret").write_text(pool.secret + "\n")
+    slot = slot | IN_PLACE
     environment = {"PATH": os.environ["PATH"], "WEFT_DATA_DIR": str(tmp_path), "WEFT_COORDINATOR": pool.url, **slot}
 
     def run(*command: object) -> str:
@@ -181,12 +186,12 @@ def test_pager_takes_an_mmap_or_an_array(pool: Pool) -> None:
     register(pool, 0, 1)
     shared, array = mmap.mmap(-1, 8 * 4096), np.frombuffer(mmap.mmap(-1, 10 * 4096, mmap.MAP_PRIVATE), "u1")[16:]
     shared[4096] = 7
-    with weft.start_pager(shared, len(shared), 1, 2, pool.url, secret=pool.secret) as owner:
+    with weft.start_pager(shared, len(shared), 1, 2, pool.url, secret=pool.secret, sharing="off") as owner:
         shared[2 * 4096] = 9
         with pytest.raises(BufferError):
             shared.close()
         with pytest.warns(UserWarning, match="only whole pages are shared: bytes 4080 to 40944"):
-            reader = weft.start_pager(array, array.nbytes, 0, 2, pool.url, secret=pool.secret)
+            reader = weft.start_pager(array, array.nbytes, 0, 2, pool.url, secret=pool.secret, sharing="off")
         with reader:
             assert repr(reader) == f"<PagerHandle of node 0: 9 pages, at 127.0.0.1:{reader.port}, peers [1]>"
             for page in range(4):

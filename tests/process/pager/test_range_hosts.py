@@ -15,9 +15,8 @@ from harness import network
 from harness.clusters import Host, hosts_on_switch
 from harness.processes import ROOT
 from harness.unavailable import Unavailable
-from harness.waiting import wait_until
 from tests.process.ordinary_user import as_ordinary_user
-from tests.process.pager.members import PROGRAM, SIGBUS, Member, arguments, skip_if_unsupported, together
+from tests.process.pager.members import PROGRAM, Member, arguments, skip_if_unsupported, together
 from weft.cli.demo.crew import Child
 
 pytestmark = pytest.mark.process
@@ -45,10 +44,14 @@ def run(host: Host, *program: object) -> Child:
 @pytest.fixture(scope="module")
 def members(hosts: list[Host], library: Path) -> list[Member]:
     members = [Member(run(host, PROGRAM, *arguments(library, node, 4))) for node, host in enumerate(hosts)]
-    failures = together(members, "start(sharing='coherent')", SLOW_S)
+    members[3]("os.putenv('WEFT_HIDE_KERNEL_FEATURES', 'userfaultfd')", SLOW_S)  # As in a default container.
+    failures = together(members, "start()", SLOW_S)
     skip_if_unsupported(failures[0])
     assert failures == [None] * 4
     assert together(members, "os.getuid(), weft.client.security.is_encrypting()") == [(65534, True)] * 4
+    assert (
+        members[3]("any('userfaultfd' in os.path.realpath(file) for file in Path('/proc/self/fd').iterdir())") is False
+    )
     return members
 
 
@@ -82,7 +85,8 @@ def test_partition_delays_a_write_and_loses_nothing(hosts: list[Host], members: 
     writer, reader = members[1], members[2]
     assert (writer("add(7, 600)"), reader("read(600)")) == ([7], [7])
     network.set_connected(hosts[2].machine, False)
-    assert (writer("add(1, 600)"), reader("read(600)")) == ([SIGBUS], [7])
+    writer.child.say("add(1, 600)")
+    writer.child.line_with("waiting for up to 605 s", SLOW_S)
+    assert reader("read(600)") == [7]
     network.set_connected(hosts[2].machine, True)
-    wait_until(lambda: writer("read(600)") == [7])
-    assert (writer("add(1, 600)"), reader("read(600)")) == ([8], [8])
+    assert (writer.result(SLOW_S), reader("read(600)")) == ([8], [8])

@@ -4,6 +4,8 @@ import itertools
 import mmap
 import os
 import secrets
+import signal
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -24,6 +26,8 @@ pytestmark = pytest.mark.process
 
 MODES = ("first-touch", "coherent")
 MAP_NORESERVE, MAP_HUGETLB = 0x4000, 0x40000
+KERNELS = ("", "after-5.10", "userfaultfd")
+OTHER_MODES = 'sharing="first-touch" or "off"'
 SPARSE = mmap.MAP_PRIVATE | MAP_NORESERVE
 HUGE = {"size_bytes": 8 << 20, "flags": mmap.MAP_PRIVATE | MAP_HUGETLB}
 Start = Callable[..., list[Member]]
@@ -34,9 +38,9 @@ def start(pool: Pool, library: Path) -> Iterator[Start]:
     """Starts these nodes of a new range, in this order. Without a mode, their pagers are not started."""
     name, started = secrets.token_hex(4), set()
 
-    def start(sharing: str | None, *nodes: int, hidden: str = "", slot=None, **memory: int) -> list[Member]:
+    def start(sharing: str | None, *nodes: int, hidden: str = "", slot=None, outage="", **memory: int) -> list[Member]:
         settings = {"WEFT_PAGER_RANGE": name} | ({"WEFT_HIDE_KERNEL_FEATURES": hidden} if hidden else {})
-        settings |= slot or {}
+        settings |= {"WEFT_PAGER_OUTAGE_TIMEOUT": outage} | (slot or {})
         started.update(nodes)
         total = max(4, len(nodes))
         members = [
@@ -84,16 +88,61 @@ def test_first_write_claims_a_page_for_all_nodes(start: Start, hidden: str) -> N
     assert sum(together(members, "sum(map(pager.claim_page, range(300, 364)))")) == 64
 
 
-@pytest.mark.parametrize("hidden", ["", "after-5.10"])
+@pytest.mark.parametrize("hidden", KERNELS)
 def test_coherent_pages_lose_no_increment(start: Start, hidden: str) -> None:
     members = start("coherent", 0, 1, 2, hidden=hidden)
     count = sum(together(members, "increment(5, turns=30, threads=2)"))
     assert together(members, "read(5)") == [[count]] * 3
     assert sum(together(members, "call('race', 100, 300)")) == 300
-    assert "cannot be used with coherent sharing" in members[0]("pager.set_owner(0, weft.Remote(1))")
 
 
-@pytest.mark.parametrize("hidden", ["", "after-5.10"])
+@pytest.mark.parametrize("hidden", KERNELS)
+@pytest.mark.parametrize("flags", [mmap.MAP_PRIVATE, mmap.MAP_SHARED])
+def test_reads_see_the_last_write_by_default(start: Start, flags: int, hidden: str) -> None:
+    first, second = members = start(None, 0, 1, hidden=hidden, flags=flags)
+    # Content from before the start is shared, and a page that was only read is none.
+    assert (first("add(9, 50), read(51), start()"), second("read(50, 51), start()")) == (
+        ([9], [0], None),
+        ([0, 0], None),
+    )
+    assert (first("add(1, 0)"), second("read(0, 1)"), first("add(1, 0, 1, 2)")) == ([1], [1, 0], [2, 1, 1])
+    assert (second("add(1, 1, 2)"), first("add(1, 51)")) == ([2, 2], [1])
+    assert together(members, "read(0, 1, 2, 50, 51)") == [[2, 2, 2, 9, 1]] * 2
+    assert second("pager.stop(), add(1, 0, 100)") == (None, [3, 1])
+
+
+def test_set_owner_must_agree_with_a_coherent_range(start: Start) -> None:
+    first, second = start("coherent", 0, 1)
+    assert second("add(7, 1), pager.set_owner(1, weft.Local()), pager.set_owner(2, weft.Local())") == ([7], None, None)
+    assert first("[pager.set_owner(page, weft.Remote(1)) for page in (1, 2, 3)]") == [None] * 3
+    assert (second("add(8, 3)"), first("read(1, 2, 3)")) == ([8], [7, 0, 8])
+    assert (second("add(1, 1)"), first("read(1)")) == ([8], [8])
+    for call, reason in (
+        ("2, weft.Local()", "belongs to node 1"),
+        ("1, weft.Remote(2)", "belongs to node 1"),
+        ("9, weft.Remote(2)", "has not joined"),
+    ):
+        refusal = first(f"pager.set_owner({call})")
+        assert reason in refusal
+        assert OTHER_MODES in refusal
+
+
+def test_discarding_a_coherent_page_is_refused_without_userfaultfd(start: Start) -> None:
+    first, second = start("coherent", 0, 1, hidden="userfaultfd")
+    assert (first("add(7, 0)"), second("read(0)")) == ([7], [7])
+    assert second("ctypes.CDLL(None).madvise(ctypes.c_void_p(base), PAGE, mmap.MADV_DONTNEED), read(0)") == (-1, [7])
+
+
+def test_scattered_read_only_pages_fit_the_limit_on_mappings(start: Start) -> None:
+    pages = int(Path("/proc/sys/vm/max_map_count").read_text()) + 2_000
+    if pages > 70_000:
+        pytest.skip("vm.max_map_count is too high to reach")
+    (member,) = start("coherent", 0, hidden="userfaultfd", size_bytes=pages * 4096)
+    assert member(f"sum(read(*range({pages}))), sum(add(1, *range(0, {pages - 1}, 2)))", 300) == (0, pages // 2)
+    assert member("add(1, 0, 1, 2, 3)") == [2, 1, 2, 1]
+
+
+@pytest.mark.parametrize("hidden", KERNELS)
 def test_direct_read_into_a_recalled_page_arrives(start: Start, tmp_path: Path, hidden: str) -> None:
     if os.geteuid() and Path("/proc/sys/vm/unprivileged_userfaultfd").read_text() == "0\n":
         pytest.skip("a system call cannot fault without the privilege")
@@ -141,7 +190,7 @@ def test_pages_outlive_the_members_that_stop(start: Start, sharing: str) -> None
     assert manager(f"start(sharing={sharing!r}), read(0, 700)") == (None, [1, 0])
 
 
-@pytest.mark.parametrize("hidden", ["", "after-5.10"])
+@pytest.mark.parametrize("hidden", KERNELS)
 @pytest.mark.parametrize(("sharing", "victim"), [("first-touch", 0), ("coherent", 0), ("coherent", 1)])
 def test_only_the_pages_of_a_killed_member_are_lost(start: Start, sharing: str, victim: int, hidden: str) -> None:
     members = start(sharing, 0, 1, 2, hidden=hidden)
@@ -160,28 +209,63 @@ def test_rust_and_python_share_a_range(start: Start, pool: Pool, sharing: str) -
     register(pool, 0)
     (member,) = start(sharing, 1)
     member("add(7, 2, 3)")
-    settings = {"WEFT_PAGER_SHARING": sharing, "WEFT_PAGER_RANGE": member("os.environ['WEFT_PAGER_RANGE']")}
+    settings = {"WEFT_PAGER_RANGE": member("os.environ['WEFT_PAGER_RANGE']")}
+    if sharing != "coherent":
+        settings["WEFT_PAGER_SHARING"] = sharing
     rust = pool.crew.run("rust", str(rust_example("first_touch", "pager")), "0", "4", pool.url, environment=settings)
     assert (rust.wait(DEADLINE_S), rust.lines) == (0, ["node 0 read 7"])
     assert member("read(0), pager.get_owner(1) == weft.Local()") == ([100], True)
 
 
 def test_stopping_manager_waits_for_its_heir(start: Start) -> None:
-    manager, heir = start("first-touch", 0, 1, size_bytes=64 << 20)
+    manager, heir = start("first-touch", 0, 1, outage="0", size_bytes=64 << 20)
     manager("sum(add(1, *range(16_384)))")
     heir.suspend()
-    before, _, after = manager("peak_mib(), pager.stop(), peak_mib()")
-    assert after - before < 16
-    assert manager.said("may not have been handed over: the shared range waits for node 1")
+    before = manager("peak_mib()")
+    assert "without handing all its pages over: the shared range waits for node 1" in manager("pager.stop()")
+    assert manager("peak_mib()") - before < 16
+    assert manager("'stopped' in repr(pager), read(16_383)") == (True, [1])
 
 
-@pytest.mark.parametrize("hidden", ["after-5.10", "userfaultfd"])
-def test_scattered_pages_of_others_cost_no_own_page_at_the_end(start: Start, hidden: str) -> None:
-    first, second = start("first-touch", 0, 1, hidden=hidden, size_bytes=40_000 * 4096)
+def test_program_that_loses_pages_at_its_exit_fails(start: Start) -> None:
+    heir, exiting = start("coherent", 0, 1, outage="0")
+    exiting("add(1, 0)")
+    heir.suspend()
+    exiting.child.process.stdin.close()
+    assert exiting.child.wait(DEADLINE_S) == 1
+    assert exiting.said("without handing all its pages over")
+
+
+def test_ctrl_c_ends_the_wait_of_stop(start: Start) -> None:
+    heir, stopping = start("coherent", 0, 1)
+    stopping("add(1, 0), (signal := __import__('signal')).signal(signal.SIGINT, signal.default_int_handler)")
+    heir.suspend()
+    stopping.child.say("pager.stop()")
+    stopping.child.line_with("waiting for up to", DEADLINE_S)
+    stopping.child.process.send_signal(signal.SIGINT)
+    assert stopping.child.line_with("KeyboardInterrupt", DEADLINE_S)
+
+
+@pytest.mark.parametrize("hidden", ["", "userfaultfd"])
+def test_fault_and_stop_wait_out_an_outage(start: Start, hidden: str) -> None:
+    owner, reader, leaving = start("coherent", 0, 1, 2, hidden=hidden)
+    assert (owner("add(7, 10)"), leaving("add(8, 20)")) == ([7], [8])
+    owner.suspend()
+    reader.child.say("read(10)")
+    leaving.child.say("pager.stop()")
+    for member in (reader, leaving):
+        member.child.line_with("waiting for up to 605 s for node 0", DEADLINE_S)
+    owner.resume()
+    assert (reader.result(), leaving.result(), reader("read(20)")) == ([7], None, [8])
+
+
+@pytest.mark.parametrize(("sharing", "hidden"), [("first-touch", "after-5.10"), ("coherent", "userfaultfd")])
+def test_stop_turns_no_scattered_page_into_zeros(start: Start, sharing: str, hidden: str) -> None:
+    first, second = start(sharing, 0, 1, hidden=hidden, size_bytes=40_000 * 4096)
     first("add(1, 39_998)")
-    second("sum(map(pager.claim_page, range(1, 40_000, 2)))", deadline_s=300)
-    assert first("pager.stop(), read(39_998)") == (None, [1])
-    assert first.said("too many scattered pages")
+    second("sum(add(7, *range(1, 40_000, 2)))", deadline_s=300)
+    assert first("pager.stop(), read(39_998)", deadline_s=300) == (None, [1])
+    assert first("sorted(set(read(*range(1, 40_000, 2))))", deadline_s=300) == [SIGBUS, 7]
 
 
 def test_restarted_node_fills_its_pages_again(start: Start) -> None:
@@ -194,9 +278,9 @@ def test_restarted_node_fills_its_pages_again(start: Start) -> None:
     assert writer.said("lost with its previous process")
 
 
-@pytest.mark.parametrize(("victim", "hidden"), [(0, ""), (1, "after-5.10")])
+@pytest.mark.parametrize(("victim", "hidden"), [(0, ""), (1, "after-5.10"), (1, "userfaultfd")])
 def test_suspended_member_is_waited_for_and_never_dropped(start: Start, victim: int, hidden: str) -> None:
-    members = start("coherent", 0, 1, 2, hidden=hidden)
+    members = start("coherent", 0, 1, 2, hidden=hidden, outage="0")
     reader, (writer, other) = members.pop(victim), members
     assert (writer("add(7, 10, 20)"), reader("read(10)")) == ([7, 7], [7])
     reader.suspend()
@@ -223,7 +307,7 @@ def test_content_from_before_the_start_is_claimed(start: Start) -> None:
     first, second, third = start(None, 0, 1, 2)
     assert first("sum(add(1, *range(100))), start(sharing='coherent')") == (100, None)
     assert "start the pager before filling the memory" in second("add(2, 99), start(sharing='coherent')")
-    assert "use coherent sharing with pages of 4 KiB, and this one first-touch" in third("start()")
+    assert "use coherent sharing with pages of 4 KiB, and this one first-touch" in third("start(sharing='first-touch')")
     assert third("start(sharing='coherent'), sum(read(*range(200)))") == (None, 100)
 
 
@@ -252,7 +336,7 @@ def test_huge_page_is_one_unit(start: Start) -> None:
     (alone,) = start("off", 2, **HUGE)
     assert alone("pager.set_owner(1030, weft.Remote(1)), read(512, 1024)") == (None, [0, 7])
     if not first("'weft-lost' in (pager.stop() or open('/proc/self/maps').read())"):
-        assert first("read(1024), start(), read(1024)") == ([SIGBUS], None, [7])
+        assert first("read(1024), start(sharing='first-touch'), read(1024)") == ([SIGBUS], None, [7])
     second.child.kill()
     assert first("read(1536, 2047)") == [SIGBUS] * 2
 
@@ -274,20 +358,31 @@ def test_sparse_terabyte_takes_memory_only_for_touched_pages(start: Start) -> No
     assert all(now - then < 24 for now, then in zip(together(members, "peak_mib()"), before, strict=True))
 
 
-def test_buffers_of_one_size_are_separate_ranges(pool: Pool) -> None:
+def test_second_program_cannot_take_the_place_of_a_running_one(start: Start, pool: Pool) -> None:
+    first, second = start("coherent", 0, 1)
+    (unrelated,) = start(None, 0)
+    assert "is node 0 of this range already" in unrelated("start()")
+    settings = {"WEFT_PAGER_RANGE": first("os.environ['WEFT_PAGER_RANGE']")}
+    rust = pool.crew.run("rust", str(rust_example("first_touch", "pager")), "0", "4", pool.url, environment=settings)
+    assert rust.line_with("is node 0 of this range already", DEADLINE_S)
+    assert (first("add(7, 1)"), second("read(1)")) == ([7], [7])
+
+
+def test_buffers_of_one_size_need_separate_names(pool: Pool) -> None:
     buffers = [mmap.mmap(-1, 8192) for _ in range(4)]
     with ExitStack() as stack:
         start = partial(weft.start_pager, size_bytes=8192, total_nodes=2, coordinator_url=pool.url, secret=pool.secret)
         for node in (0, 1):
             stack.enter_context(start(buffers[2 * node], node_id=node))
-            with pytest.warns(UserWarning, match=r"joins the range default\.2"):
-                stack.enter_context(start(buffers[2 * node + 1], node_id=node))
+            with pytest.raises(BadArgument, match=f"is node {node} of this range already.*name="):
+                start(buffers[2 * node + 1], node_id=node)
+            stack.enter_context(start(buffers[2 * node + 1], node_id=node, name="second"))
         buffers[0][0], buffers[1][0] = 1, 2
         assert (buffers[2][0], buffers[3][0]) == (1, 2)
 
 
 def test_forked_worker_that_returns_hands_its_pages_over(start: Start) -> None:
-    stays, parent = start("first-touch", 0) + start(None, 1)
+    stays, parent = start("coherent", 0) + start(None, 1)
     assert parent("in_forked_worker(lambda: (start(), add(7, 10)))") == 0
     assert stays("read(10)") == [7]
     # A child's `stop` leaves its parent in the range.
@@ -295,22 +390,44 @@ def test_forked_worker_that_returns_hands_its_pages_over(start: Start) -> None:
 
 
 def test_what_cannot_be_shared_is_refused(pool: Pool) -> None:
-    def start(memory: mmap.mmap, nodes: int = 2, **options: str) -> weft.PagerHandle:
+    def start(memory, nodes: int = 2, **options: str) -> weft.PagerHandle:
         return weft.start_pager(memory, len(memory), 0, nodes, pool.url, secret=pool.secret, **options)
 
+    with tempfile.TemporaryFile(dir="/dev/shm") as file:
+        file.truncate(8192)
+        of_file = mmap.mmap(file.fileno(), 8192)
     shared, huge = mmap.mmap(-1, 8192), mmap.mmap(-1, 2 << 20, flags=HUGE["flags"] | MAP_NORESERVE)
     for memory, options, message in (
-        (shared, {"sharing": "coherent"}, "MAP_PRIVATE"),
-        (huge, {"sharing": "coherent"}, "does not support huge pages"),
+        (of_file, {}, f"shared file.*{OTHER_MODES}"),
+        (memoryview(mmap.mmap(-1, 3 * 4096))[16:], {}, f"begin and end at a multiple of 4096.*{OTHER_MODES}"),
+        (memoryview(mmap.mmap(-1, 3 * 4096))[:5000], {}, f"begin and end at a multiple of 4096.*{OTHER_MODES}"),
+        (huge, {}, f"does not support huge pages.*{OTHER_MODES}"),
         (shared, {"sharing": "on"}, "must be first-touch, coherent or off"),
         (shared, {"name": "a/b"}, "must be 1 to 64 letters"),
     ):
         with pytest.raises(BadArgument, match=message):
             start(memory, **options)
-    with pytest.raises(NotSupported, match="at most 64 nodes"):
-        start(shared, 65, sharing="first-touch")
-    with pytest.warns(UserWarning, match="at most 64 nodes"), start(shared, 65) as pager:
+    with pytest.raises(NotSupported, match=r'at most 64 nodes.*sharing="off"'):
+        start(shared, 65)
+    with start(shared, 65, sharing="off") as pager:
         assert pager.claim_page(0)
+
+
+def test_memory_that_a_child_shares_is_refused(start: Start) -> None:
+    (member,) = start(None, 0, flags=mmap.MAP_SHARED)
+    member("(child := multiprocessing.get_context('fork').Process(target=threading.Event().wait, daemon=True)).start()")
+    refusal = member("start()")
+    assert f"shared with process {member('child.pid')}" in refusal
+    assert OTHER_MODES in refusal
+    assert member("child.kill(), child.join(), start()") == (None, None, None)
+
+
+def test_last_page_of_an_mmap_is_shared(pool: Pool) -> None:
+    first, second = mmap.mmap(-1, 5000), mmap.mmap(-1, 5000)
+    start = partial(weft.start_pager, size_bytes=5000, total_nodes=2, coordinator_url=pool.url, secret=pool.secret)
+    with start(first, node_id=0), start(second, node_id=1):
+        first[-1] = 7
+        assert second[-1] == 7
 
 
 def await_rdma(owner: Member, reader: Member, firsts: Iterator[int], count: int) -> None:

@@ -4,6 +4,7 @@ It evaluates each line of its input, and prints `= ` and the result. LIBRARY is 
 """
 
 import ctypes
+import errno
 import hashlib
 import mmap
 import multiprocessing
@@ -76,9 +77,20 @@ def read_directly(path, page, rounds):
     """Read block after block of a file into a page with O_DIRECT, and count the blocks that did not arrive."""
     file, view, missed = os.open(path, os.O_RDONLY | os.O_DIRECT), memoryview(memory)[page * PAGE :][:PAGE], 0
     for block in range(rounds):
-        os.preadv(file, [view], block * PAGE)
+        while not try_to_read(file, view, block * PAGE):
+            add(0, page)
         missed += view != (block + 1).to_bytes(8, "little") * (PAGE // 8)
     return missed
+
+
+def try_to_read(file, view, offset):
+    """Without userfaultfd, a system call fails on a page that is not writable."""
+    try:
+        return os.preadv(file, [view], offset)
+    except OSError as error:
+        if error.errno != errno.EFAULT or os.environ.get("WEFT_HIDE_KERNEL_FEATURES") != "userfaultfd":
+            raise
+        return 0
 
 
 def lock_and_unlock(pages):

@@ -90,17 +90,18 @@ def _flush(memory: RegionMemory, lease: Lease) -> None:
     except WeftError as error:
         for lender in (*memory.take_refusing(), *lease.lenders_waited_for()[1]):
             _silent_since_s[lease.coordinator_url, lender] = time.monotonic()
-        print(  # noqa: T201  (the program may have taken logging down already)
-            f"weft: region {memory.region!r} was never detached, and its unflushed writes are lost: {error}",
-            file=sys.stderr,
-            flush=True,
-        )
-        _losing_processes.add(os.getpid())
-        fail_at_exit()
+        report_loss(f"region {memory.region!r} was never detached, and its unflushed writes are lost: {error}")
 
 
 _losing_processes: set[int] = set()
 """By process id, because a forked child does not inherit its parent's failure."""
+
+
+def report_loss(what: str) -> None:
+    """Print a loss that no code is left to catch, and make the program exit with status 1."""
+    print(f"weft: {what}", file=sys.stderr, flush=True)  # noqa: T201  (the program may have taken logging down already)
+    _losing_processes.add(os.getpid())
+    fail_at_exit()
 
 
 def has_lost_writes() -> bool:

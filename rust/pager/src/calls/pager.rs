@@ -277,7 +277,8 @@ impl Pager {
         if let (Some(sharing), Some(terms), Origin::Directory(directory, _)) =
             (sharing, self.target.terms(), self.target.origin())
         {
-            let (calls, commands) = SharedRange::new(Arc::clone(&self.target), terms, sharing.node);
+            let (calls, commands) =
+                SharedRange::new(Arc::clone(&self.target), terms, sharing.node, Arc::clone(&sharing.network));
             let made = RangeLoop::new(&self.target, Arc::clone(directory), terms, sharing.network, commands);
             (range, range_loop) = (Some(calls), Some(made.map_err(PagerError::system("set up the shared range"))?));
         }

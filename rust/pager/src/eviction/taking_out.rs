@@ -144,7 +144,7 @@ impl Evictor {
         let (uffd, ranges) = (target.uffd(), part.ranges());
         let has_moved = &|| target.collector().has_seen_move(uffd, ranges[0].start..ranges[ranges.len() - 1].end);
         let repeated = &|pages: Pages| pages.repeated_in(target.collector().seen());
-        let source = Source { uffd, pagemap: target.pagemap(), has_moved, repeated, gaps: 0 };
+        let source = Source { uffd: Some(uffd), pagemap: target.pagemap(), has_moved, repeated, gaps: 0 };
         let take = || staging.take(now.unwrap_or(part.with(0)), place, source);
         let is_reported = target.method() == Some(EvictionMethod::Copy);
         let (taken, messages) = if is_reported { target.collector().during(take) } else { (take(), Vec::new()) };

@@ -7,7 +7,8 @@
 //!            free             hide
 //! ```
 //!
-//! Content is copied in and out only while a page is hidden, so no thread sees half a page or loses a write.
+//! Content is copied in and out only while a page is hidden, so no thread sees half a page or loses a write. In a
+//! coherent range, a page may also be filled as *protected*: it is then revealed without write permission, and a write is a fault.
 //!
 //! * What if the accessible pages are scattered? Each run takes two of the kernel's mappings. At half of
 //!   `vm.max_map_count`, all pages are hidden, and a touch reveals its run again without a fetch.
@@ -28,7 +29,7 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::{runs_of, where_possible};
 use weft_sys::io_rings::IoRings;
 use weft_sys::lock::MutexExt;
-use weft_sys::memory::Span;
+use weft_sys::memory::{Mapping, Span};
 use weft_sys::protection::{Backing, FaultQueue, Verdict, Waiter};
 use weft_sys::uffd::{Halt, Message, Why};
 use weft_sys::{pinning_files, pins};
@@ -39,6 +40,8 @@ use crate::page_operations::Installer;
 
 /// The kernel's default for `vm.max_map_count`.
 const MAPPINGS_DEFAULT: usize = 65_530;
+/// See [`State::reach`].
+const REVEALED_BYTES_MAX: u64 = 1 << 20;
 
 /// The pages of one window.
 pub(crate) struct ProtectedPages {
@@ -48,6 +51,8 @@ pub(crate) struct ProtectedPages {
     parts: RangeSet<u64>,
     /// How many mappings all windows may take. The program keeps the other half.
     mappings_max: usize,
+    /// Whether pages can be protected.
+    is_coherent: bool,
     announcer: Arc<Announcer>,
     state: Mutex<State>,
     pin_check: Mutex<PinCheck>,
@@ -60,6 +65,9 @@ struct State {
     resident: RangeSet<u64>,
     resident_bytes: u64,
     accessible: RangeSet<u64>,
+    /// The resident pages whose first write is a fault, and those of them that are accessible.
+    protected: RangeSet<u64>,
+    read_only: RangeSet<u64>,
     lost: RangeSet<u64>,
     is_writable: bool,
     is_closed: bool,
@@ -86,15 +94,26 @@ impl ProtectedPages {
         let limit =
             std::fs::read_to_string("/proc/sys/vm/max_map_count").ok().and_then(|text| text.trim().parse().ok());
         let resident_bytes = resident.iter().map(len_of).sum();
+        let queue = FaultQueue::open(span)?;
+        if backing.is_anonymous_region() {
+            queue.refuse_discard();
+        }
         Ok(Self {
             backing,
-            queue: FaultQueue::open(span)?,
+            queue,
+            is_coherent: false,
             parts: parts.iter().copied().map(range_of).collect(),
             mappings_max: limit.unwrap_or(MAPPINGS_DEFAULT) / 2,
             announcer,
             state: Mutex::new(State { resident, resident_bytes, is_writable, ..State::default() }),
             pin_check: Mutex::new(PinCheck { rings: IoRings::open(), has_failed: false }),
         })
+    }
+
+    /// Makes them the pages of a coherent range, whose other members would not learn of a discarded page.
+    pub fn coherent(self) -> Self {
+        self.queue.refuse_discard();
+        Self { is_coherent: true, ..self }
     }
 
     /// Makes the missing pages of a part fault.
@@ -112,10 +131,11 @@ impl ProtectedPages {
         self.shrink_if_asked(&mut state);
         for waiter in waiters {
             let Waiter { page, write, thread, .. } = waiter;
-            if let Some(verdict) = self.judge(&mut state, page, thread) {
+            if let Some(verdict) = self.judge(&mut state, &waiter) {
                 waiter.resume(verdict);
             } else {
-                each(Message::Fault { address: page, write: write && state.is_writable, thread });
+                let write = write && state.is_writable || state.protected.contains(&page);
+                each(Message::Fault { address: page, write, thread });
                 state.waiters.push(waiter);
             }
         }
@@ -171,6 +191,18 @@ impl ProtectedPages {
         copied
     }
 
+    /// Makes a page of private memory missing, and moves its content to a new mapping without permissions. Pins stay valid.
+    ///
+    /// # Errors
+    /// The process has too many mappings; the page stays.
+    pub fn set_aside(&self, page: Span) -> io::Result<Mapping> {
+        let mut state = self.audited();
+        self.hide(&mut state, range_of(page));
+        let moved = Mapping::set_aside(page)?;
+        state.forget(range_of(page));
+        Ok(moved)
+    }
+
     /// Makes pages missing, also lost ones.
     ///
     /// # Errors
@@ -196,7 +228,7 @@ impl ProtectedPages {
     /// Calls `finish` to give the memory its final permissions, and lets the waiting threads meet those.
     pub fn close(&self, finish: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut state = self.audited();
-        if 4 * state.accessible.len() > self.mappings_max {
+        if 2 * state.mappings() > self.mappings_max {
             // `finish` may need the mappings.
             self.hide_all(&mut state);
         }
@@ -218,17 +250,26 @@ impl ProtectedPages {
         state
     }
 
-    /// The verdict on a fault; `None` if the page is missing.
-    fn judge(&self, state: &mut State, page: u64, thread: u32) -> Option<Verdict> {
+    /// The verdict on a fault; `None` if the page is missing, or is protected and to be written.
+    fn judge(&self, state: &mut State, &Waiter { page, write, thread, .. }: &Waiter) -> Option<Verdict> {
+        // The first fault may have come just before the page was revealed. The second cannot have.
+        let is_repeated = state.accessible.contains(&page) && state.suspects.contains(&(thread, page));
+        // Only x86-64 tells whether a fault is a write.
+        if state.protected.contains(&page) && (write || is_repeated) {
+            return None;
+        }
         if state.accessible.contains(&page) {
-            // The first fault may have come just before the page was revealed. The second cannot have.
-            if state.suspects.contains(&(thread, page)) {
+            if is_repeated {
                 return Some(Verdict::Violation);
             }
             state.suspects.retain(|(other, _)| *other != thread);
             state.suspects.push((thread, page));
         } else if let Some(run) = state.resident.get(&page).cloned() {
-            self.reveal(state, run);
+            // More than one mapping could exceed the limit, and hide this page again.
+            let run =
+                run.start.max(page.saturating_sub(state.reach()))..run.end.min(page.saturating_add(state.reach()));
+            let mut parts = state.split(&run).into_iter().map(|(part, _)| part);
+            self.reveal(state, parts.find(|part| part.contains(&page)).expect("they cover the run"));
         } else if self.parts.contains(&page) {
             return state.lost.contains(&page).then_some(Verdict::Lost);
         } else {
@@ -238,7 +279,13 @@ impl ProtectedPages {
     }
 
     /// Has `write` fill the missing pages at the start of a range, and wakes their threads.
-    fn fill(&self, address: u64, len: usize, write: impl FnOnce(Span) -> io::Result<()>) -> Result<(), Halt> {
+    fn fill(
+        &self,
+        address: u64,
+        len: usize,
+        protect: bool,
+        write: impl FnOnce(Span) -> io::Result<()>,
+    ) -> Result<(), Halt> {
         let (mut state, wanted) = (self.audited(), address..address + len as u64);
         let end = state.resident.overlapping(&wanted).next().map_or(wanted.end, |run| run.start.max(address));
         let missing = address..end;
@@ -252,6 +299,9 @@ impl ProtectedPages {
             state.resident.insert(missing.clone());
             state.resident_bytes += len_of(&missing);
             state.lost.remove(missing.clone());
+            if protect {
+                state.protected.insert(missing.clone());
+            }
             self.reveal(&mut state, missing.clone());
             if len_of(&missing) > PAGE_BYTES {
                 // One call is faster than a minor fault for each page.
@@ -270,14 +320,20 @@ impl ProtectedPages {
         if let Err(error) = self.backing.free(span_of(&range)) {
             self.abort(&format!("pages cannot be freed ({error})"));
         }
-        state.resident_bytes -= within(&state.resident, &range).iter().map(len_of).sum::<u64>();
-        state.resident.remove(range);
+        state.forget(range);
     }
 
     fn reveal(&self, state: &mut State, range: Range<u64>) {
-        if state.accessible.gaps(&range).next().is_some() {
-            self.permit(state, &range, if state.is_writable { Span::allow_writing } else { Span::allow_reading });
-            state.accessible.insert(range);
+        if state.accessible.gaps(&range).next().is_none() {
+            return;
+        }
+        for (part, is_protected) in state.split(&range) {
+            let is_writable = state.is_writable && !is_protected;
+            self.permit(state, &part, if is_writable { Span::allow_writing } else { Span::allow_reading });
+            if is_protected {
+                state.read_only.insert(part.clone());
+            }
+            state.accessible.insert(part);
             state.suspects.clear();
         }
     }
@@ -285,6 +341,7 @@ impl ProtectedPages {
     fn hide(&self, state: &mut State, range: Range<u64>) {
         if state.accessible.overlaps(&range) {
             self.permit(state, &range, Span::forbid);
+            state.read_only.remove(range.clone());
             state.accessible.remove(range);
         }
     }
@@ -294,7 +351,7 @@ impl ProtectedPages {
         if state.is_closed {
             return;
         }
-        self.queue.count_mappings(2 * state.accessible.len(), self.mappings_max);
+        self.queue.count_mappings(state.mappings(), self.mappings_max);
         self.shrink_if_asked(state);
         let changed = change(span_of(range)).or_else(|_| {
             // The program has taken more than its half.
@@ -319,8 +376,9 @@ impl ProtectedPages {
         }
         for part in self.parts.iter().filter(|part| span_of(part).forbid().is_ok()) {
             state.accessible.remove(part.clone());
+            state.read_only.remove(part.clone());
         }
-        self.queue.count_mappings(2 * state.accessible.len(), usize::MAX);
+        self.queue.count_mappings(state.mappings(), usize::MAX);
     }
 
     fn abort(&self, cause: &str) -> ! {
@@ -335,16 +393,16 @@ impl AsFd for ProtectedPages {
     }
 }
 
-/// Pages can be neither moved nor watched for writes.
+/// Pages cannot be moved. They can be protected only as they are filled, and only in a coherent range.
 impl Installer for ProtectedPages {
-    fn copy(&self, address: u64, source: Span, _protect: bool) -> Result<(), Halt> {
-        self.fill(address, source.len(), |pages| {
+    fn copy(&self, address: u64, source: Span, protect: bool) -> Result<(), Halt> {
+        self.fill(address, source.len(), protect && self.is_coherent, |pages| {
             self.backing.write(address, source.part(0, pages.len()).expect("no longer"))
         })
     }
 
     fn zero(&self, address: u64, len: usize) -> Result<(), Halt> {
-        self.fill(address, len, |pages| self.backing.allocate(pages))
+        self.fill(address, len, false, |pages| self.backing.allocate(pages))
     }
 
     fn poison(&self, address: u64, len: usize) -> Result<(), Halt> {
@@ -366,8 +424,20 @@ impl Installer for ProtectedPages {
         unsupported()
     }
 
-    fn protect(&self, _address: u64, _len: usize, _on: bool) -> Result<(), Halt> {
-        unsupported()
+    fn protect(&self, address: u64, len: usize, on: bool) -> Result<(), Halt> {
+        if on || !self.is_coherent {
+            return unsupported();
+        }
+        let (mut state, range) = (self.state(), address..address + len as u64);
+        for run in within(&state.protected, &range).into_iter().filter(|run| !run.is_empty()) {
+            // It counts as hidden, so that it gets its new permissions.
+            state.accessible.remove(run.clone());
+            state.read_only.remove(run.clone());
+            state.protected.remove(run.clone());
+            self.reveal(&mut state, run);
+        }
+        state.resume(&range, Verdict::Retry);
+        Ok(())
     }
 
     fn take_out(&self, _address: u64, _into: Span) -> Result<(), Halt> {
@@ -376,6 +446,29 @@ impl Installer for ProtectedPages {
 }
 
 impl State {
+    /// How many mappings the window takes, at most.
+    fn mappings(&self) -> usize {
+        2 * (self.accessible.len() + self.read_only.len())
+    }
+
+    /// How far from a fault hidden pages are revealed. Splitting a range takes time for each protected run.
+    fn reach(&self) -> u64 {
+        if self.protected.is_empty() { u64::MAX } else { REVEALED_BYTES_MAX }
+    }
+
+    /// The parts of a range, each with whether it is protected.
+    fn split(&self, range: &Range<u64>) -> Vec<(Range<u64>, bool)> {
+        let protected = within(&self.protected, range).into_iter().map(|part| (part, true));
+        self.protected.gaps(range).map(|part| (part, false)).chain(protected).collect()
+    }
+
+    /// Records that hidden pages are missing.
+    fn forget(&mut self, range: Range<u64>) {
+        self.resident_bytes -= within(&self.resident, &range).iter().map(len_of).sum::<u64>();
+        self.protected.remove(range.clone());
+        self.resident.remove(range);
+    }
+
     fn resume(&mut self, range: &Range<u64>, verdict: Verdict) {
         self.waiters.extract_if(.., |waiter| range.contains(&waiter.page)).for_each(|waiter| waiter.resume(verdict));
     }

@@ -7,11 +7,9 @@ use std::time::{Duration, Instant};
 
 use weft_page_io::duplex::{DialError, Duplex, Network};
 use weft_page_io::{Reactor, Watch};
-use weft_paging::sharing::{Body, Host, Link, Node, Packet, Peer, Serial, Status};
+use weft_paging::sharing::{Body, Host, Link, Node, Packet, Peer, Serial};
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::Interest;
-
-use crate::announcer::print;
 
 /// The pause between two dials of one member. It doubles up to the second value, while the member stays unconnected.
 const PAUSE_FIRST: Duration = Duration::from_millis(5);
@@ -128,14 +126,7 @@ impl Connections {
                 }
                 Ok(_) => self.trouble = None,
                 Err(DialError::Dead) => node.died(serial, host),
-                // The coordinator has just accepted the secret of a pager that joins, so the other one is out of date.
-                Err(DialError::Stranger(cause)) if node.status() == Status::Joining => {
-                    print(&format!(
-                        "an earlier pager of this range counts as dead, and its pages as lost or unwritten: {cause}"
-                    ));
-                    node.died(serial, host);
-                }
-                Err(DialError::Stranger(cause) | DialError::Unreachable(cause)) => self.trouble = Some(cause),
+                Err(DialError::Unreachable(cause)) => self.trouble = Some(cause),
             }
         }
     }

@@ -16,7 +16,7 @@ use weft_paging::directory::PageDirectory;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_paging::sharing::{Bytes, Fetched, Host, Loss, Mode, Reply, Resolution, Terms};
 use weft_sys::clock;
-use weft_sys::memory::{Mapping, Span};
+use weft_sys::memory::{Mapping, OwnMemory, Span};
 use weft_sys::memory_left_for_others;
 use weft_sys::uffd::{Halt, Message, Why};
 
@@ -38,6 +38,8 @@ pub(super) struct RangeMemory {
     pub overdue: Vec<u64>,
     zeros: Mapping,
     reader: PageReader,
+    /// Reads the pages that are aside.
+    own_memory: OwnMemory,
     /// `None` unless the range is coherent.
     extractor: Option<Extractor>,
     /// How much more may be inherited before the next look; `None` once a page was refused.
@@ -50,7 +52,8 @@ impl RangeMemory {
         Ok(Self {
             zeros: Mapping::missing(terms.page_bytes as usize, false)?,
             reader: target.backend().reader()?,
-            extractor: (terms.mode == Mode::Coherent).then(Extractor::new).transpose()?,
+            own_memory: OwnMemory::open()?,
+            extractor: (terms.mode == Mode::Coherent).then(|| Extractor::new(target.backend())).transpose()?,
             target,
             directory,
             terms,
@@ -84,7 +87,7 @@ impl RangeMemory {
             // The shared page of zeros cannot be huge, write-protected or put in place of a mark.
             let shares_zeros = !(for_writing || is_protected || was_lost || len > PAGE);
             let placed = match source {
-                None if shares_zeros || matches!(target.backend(), Backend::Signals(_)) => {
+                None if shares_zeros || !is_protected && matches!(target.backend(), Backend::Signals(_)) => {
                     target.installer().zero(address, len)
                 }
                 _ => target.installer().copy(address, source.unwrap_or(self.zeros.span()), is_protected),
@@ -230,7 +233,10 @@ impl Host for RangeMemory {
         let Some(address) = self.address_of(page) else { return Fetched::Unmapped };
         let mut bytes: Bytes = std::iter::repeat_n(0, self.terms.page_bytes as usize).collect();
         // This does not wait for a missing page.
-        match (self.reader)(address, Arc::get_mut(&mut bytes).expect("it is new")) {
+        let into = Arc::get_mut(&mut bytes).expect("it is new");
+        let read =
+            if self.aside(page).is_some() { self.own_memory.read(address, into) } else { (self.reader)(address, into) };
+        match read {
             Ok(()) => Fetched::Bytes(bytes),
             Err(_) if self.is_present(page) => Fetched::Unmapped,
             Err(_) => Fetched::Zeros,
@@ -246,9 +252,13 @@ impl Host for RangeMemory {
     fn discard(&mut self, page: u64) -> bool {
         let mut window = self.target.settled(|| self.target.addresses_mut());
         let Some((address, _)) = window.address_of(page * PAGE_BYTES) else { return true };
+        if let Backend::Signals(pages) = self.target.backend() {
+            let span = span_at(address, PAGE_BYTES);
+            let discarded = pages.discard(span).or_else(|_| span.unlock().and_then(|()| pages.discard(span)));
+            return discarded.map(|()| self.note_unmapped(page)).is_ok();
+        }
         // Moving is faster, because it causes no event.
-        if self.extractor.as_mut().is_some_and(|extractor| extractor.move_out(address, self.target.pagemap()).is_some())
-        {
+        if self.extractor.as_mut().is_some_and(|extractor| extractor.move_out(address).is_some()) {
             self.note_unmapped(page);
             return true;
         }

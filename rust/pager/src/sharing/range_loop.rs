@@ -15,7 +15,7 @@ use weft_paging::sharing::{Host, Loss, Mode, Node, Peer, Question, Reply, Roster
 use weft_sys::clock;
 use weft_sys::readiness::{Interest, Timer};
 
-use crate::announcer::UNANSWERED;
+use crate::announcer::{AWAIT_OR_REMOVE, UNANSWERED};
 use crate::engine::fault_loop::Resolver;
 use crate::sharing::connections::Connections;
 use crate::sharing::huge_fetches::HugeFetches;
@@ -51,6 +51,8 @@ pub(crate) struct RangeLoop {
     timer: Timer,
     timer_watch: Option<Watch>,
     timer_due: Option<Instant>,
+    /// Whether the current wait for an unresponsive node was reported.
+    has_reported_outage: bool,
 }
 
 impl RangeLoop {
@@ -74,6 +76,7 @@ impl RangeLoop {
             timer: Timer::new()?,
             timer_watch: None,
             timer_due: None,
+            has_reported_outage: false,
         })
     }
 
@@ -91,7 +94,7 @@ impl RangeLoop {
             .runs(|owner| owner == Owner::Local)
             .into_iter()
             .map(|run| run.start / count..run.end.div_ceil(count));
-        let node = Node::new(own.serial, own.node, terms, self.memory.target.fault_deadline(), resident.collect());
+        let node = Node::new(own.serial, own.node, terms, self.memory.target.outage_deadline(), resident.collect());
         self.membership = Some(Membership { node, own, noted: 0, is_confirmed: false });
     }
 
@@ -115,6 +118,24 @@ impl RangeLoop {
         let nodes = awaited.map(|node| node.to_string()).collect::<Vec<_>>().join(", ");
         let cause = "it does not respond, waits for a node that does not, or has the page pinned";
         (nodes, self.connections.trouble.clone().unwrap_or_else(|| cause.to_owned()))
+    }
+
+    /// Prints why the program hangs, and for how long it may.
+    pub(super) fn announce_wait(&self) {
+        let (target, (nodes, cause)) = (&self.memory.target, self.obstacle());
+        let seconds = target.outage_deadline().as_secs();
+        target
+            .lost()
+            .announcer()
+            .warn(&format!("waiting for up to {seconds} s for node {nodes}: {cause}. {AWAIT_OR_REMOVE}"));
+    }
+
+    fn report_outage(&mut self) {
+        let oldest = self.membership.as_ref().and_then(|membership| membership.node.waiting_since());
+        let is_outage = oldest.is_some_and(|since| clock::since(since) > self.memory.target.fault_deadline());
+        if !std::mem::replace(&mut self.has_reported_outage, is_outage) && is_outage {
+            self.announce_wait();
+        }
     }
 
     fn report_overdue(&mut self) {
@@ -194,6 +215,7 @@ impl Resolver for RangeLoop {
         node.settle(memory);
         self.connections.dial(reactor, node, *own);
         self.huge_fetches.iter_mut().for_each(|fetches| fetches.advance(reactor, memory));
+        self.report_outage();
         self.report_overdue();
         self.wake_at(due, reactor);
     }

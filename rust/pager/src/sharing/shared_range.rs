@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
+use weft_page_io::duplex::Network;
 use weft_paging::PAGE_BYTES;
 use weft_paging::directory::Owner;
 use weft_paging::sharing::{HotPage, Mode, Node, Peer, Question, Reply, Roster, Serial, Status, Terms};
@@ -14,11 +15,14 @@ use crate::error_messages::PagerError;
 use crate::sharing::memory::RangeMemory;
 use crate::sharing::range_loop::{Command, RangeLoop};
 use crate::sharing::registry::{Listing, Registry};
+use crate::sharing::terms::incoherent;
 use crate::window::window_state::WindowState;
 
 /// How often a joining or leaving pager checks its status, and how often a joining one asks the coordinator.
 const PAUSE: Duration = Duration::from_millis(1);
 const LISTING_PAUSE: Duration = Duration::from_millis(250);
+/// How often `set_owner` looks for a node that has not joined.
+const MEMBER_PAUSE: Duration = Duration::from_millis(10);
 /// How long joining may make no progress. A removal of a node reaches the others within half of it.
 const JOIN_DEADLINE: Duration = Duration::from_secs(12);
 /// How long members that are listed as offline get to respond. Their heartbeats may only be late.
@@ -32,13 +36,25 @@ pub struct SharedRange {
     commands: Sender<Command>,
     terms: Terms,
     node: u32,
+    network: Arc<dyn Network>,
+    /// How long a question about a page may take.
+    question_deadline: Duration,
     process: rustix::process::Pid,
 }
 
 impl SharedRange {
-    pub(crate) fn new(target: Arc<WindowState>, terms: Terms, node: u32) -> (Self, Receiver<Command>) {
+    pub(crate) fn new(
+        target: Arc<WindowState>,
+        terms: Terms,
+        node: u32,
+        network: Arc<dyn Network>,
+    ) -> (Self, Receiver<Command>) {
         let (commands, receiver) = mpsc::channel();
-        (Self { target, commands, terms, node, process: rustix::process::getpid() }, receiver)
+        let question_deadline = target.fault_deadline();
+        (
+            Self { target, commands, terms, node, network, question_deadline, process: rustix::process::getpid() },
+            receiver,
+        )
     }
 
     /// How its pages are shared.
@@ -49,6 +65,27 @@ impl SharedRange {
     /// Whether this process has the pager. A forked child has no fault loop.
     pub fn is_of_this_process(&self) -> bool {
         rustix::process::getpid() == self.process
+    }
+
+    /// The same range for a caller that cannot handle an error: its questions wait out an outage, as faults do.
+    pub fn patient(&self) -> Self {
+        Self { question_deadline: self.target.outage_deadline(), ..self.clone() }
+    }
+
+    /// Checks that no running pager is this node in a `listing`. Joining would evict it, and mix the pages of two programs.
+    ///
+    /// # Errors
+    /// One responds.
+    pub fn check_vacant(&self, listing: &Listing) -> Result<(), PagerError> {
+        let mut earlier = listing.roster.members.iter().filter(|peer| peer.node == self.node);
+        let Some(running) = earlier.find(|peer| self.network.dial(peer, peer).is_ok()) else { return Ok(()) };
+        Err(PagerError::BadArgument {
+            detail: format!(
+                "the pager at {} is node {} of this range already; stop it, or give each buffer or program its own range \
+                 with name= (WEFT_PAGER_RANGE)",
+                running.address, self.node
+            ),
+        })
     }
 
     /// Joins as the member `own` of a `listing`, and claims the pages that have content.
@@ -81,7 +118,7 @@ impl SharedRange {
     ///
     /// # Errors
     /// The pager is closed.
-    pub fn join_alone(&self) -> Result<(), PagerError> {
+    pub(crate) fn join_alone(&self) -> Result<(), PagerError> {
         let own = Peer { serial: 1, node: self.node, incarnation: 0, address: ([127, 0, 0, 1], 0).into() };
         self.run(move |range| {
             range.begin(own);
@@ -117,16 +154,45 @@ impl SharedRange {
         Ok(self.ask(page, Question::Claim)? == Reply::Claimed)
     }
 
-    /// Checks that the program may set the owner of a page.
+    /// Handles the program's `set_owner` in a coherent range, where pages move to their writers. It claims an unowned page for
+    /// this node, and otherwise only checks the owner. Returns `false` in another mode: the directory records the owner then.
     ///
     /// # Errors
-    /// The range is coherent.
-    pub fn check_set_owner(&self) -> Result<(), PagerError> {
-        let detail =
-            "set_owner cannot be used with coherent sharing, where pages move to their writers; remove the call";
-        (self.mode() != Mode::Coherent)
-            .then_some(())
-            .ok_or_else(|| PagerError::BadArgument { detail: detail.to_owned() })
+    /// The page has another owner, the named node is not a member, or as [`get_owner`](Self::get_owner).
+    pub fn confirm_owner(&self, page: u64, owner: Owner) -> Result<bool, PagerError> {
+        if self.mode() != Mode::Coherent {
+            return Ok(false);
+        }
+        if owner == Owner::Unknown || owner == Owner::Local && self.claim_page(page)? {
+            return Ok(true);
+        }
+        let number = |owner| if let Owner::Remote(node) = owner { node } else { self.node };
+        let (named, found) = (number(owner), self.get_owner(page)?);
+        let reason = match found {
+            // Its reads will see whatever that node writes.
+            Owner::Unknown if self.await_member(named)? => return Ok(true),
+            Owner::Unknown => {
+                "which has not joined this range; start its pager first, with the same size and name".to_owned()
+            }
+            _ if number(found) == named => return Ok(true),
+            _ => format!(
+                "but it belongs to node {}; remove the call, because a coherent page comes from its last writer",
+                number(found)
+            ),
+        };
+        Err(incoherent(&format!("set_owner names node {named} for page {page}, {reason}")))
+    }
+
+    /// Whether a node is a member, or becomes one soon.
+    fn await_member(&self, wanted: u32) -> Result<bool, PagerError> {
+        let began = clock::now();
+        while !self.on_node(move |node, _| node.roster().members.iter().any(|peer| peer.node == wanted))? {
+            if clock::since(began) > self.target.fault_deadline() {
+                return Ok(false);
+            }
+            std::thread::sleep(MEMBER_PAUSE);
+        }
+        Ok(true)
     }
 
     /// The pages with the most remote faults, descending, numbered as the window's.
@@ -135,18 +201,29 @@ impl SharedRange {
         hottest.into_iter().map(|hot| HotPage { page: hot.page * self.small_pages(), ..hot }).collect()
     }
 
-    /// Hands the pages that only this pager has to one that stays, and leaves. If the others stop responding, it warns, and those
-    /// pages are lost. Leaving again does nothing.
-    pub fn leave(&self) {
-        let (mut patience, _) = (Patience::new(self.target.fault_deadline()), self.on_node(Node::leave));
+    /// Hands the pages that only this pager has to one that stays, and leaves. It waits out an outage, as long as `may_wait`
+    /// returns `true`. Leaving again does nothing.
+    ///
+    /// # Errors
+    /// The others have stopped responding. The pager has left, and the pages that were not handed over raise SIGBUS for them.
+    pub fn leave(&self, mut may_wait: impl FnMut() -> bool) -> Result<(), PagerError> {
+        let _ = self.on_node(Node::leave);
+        let mut usual = Patience::new(self.target.fault_deadline());
+        let mut longest = Patience::new(self.target.outage_deadline());
+        let mut has_announced = false;
         while let Ok((Status::Leaving, progress)) = self.on_node(|node, _| (node.status(), node.progress())) {
-            if !patience.lasts(progress) {
-                let what = format!("some pages may not have been handed over: {}", self.failure(Status::Leaving));
-                self.target.lost().announcer().warn(&what);
+            let is_outage = !usual.lasts(progress);
+            if !longest.lasts(progress) || is_outage && !may_wait() {
+                let cause = self.failure(Status::Leaving);
                 let _ = self.on_node(Node::abandon);
+                return Err(PagerError::NotHandedOver(Box::new(cause)));
             }
-            std::thread::sleep(PAUSE);
+            if is_outage && !std::mem::replace(&mut has_announced, true) {
+                let _ = self.run(|range| range.announce_wait());
+            }
+            std::thread::sleep(if is_outage { LISTING_PAUSE } else { PAUSE });
         }
+        Ok(())
     }
 
     /// The window's pages that the program does not have, and that may not be zero. After a failed join, there are none.
@@ -191,9 +268,7 @@ impl SharedRange {
             (0, _) => {}
             (_, Mode::FirstTouch) => self.target.lost().announcer().warn(&format!("{conflict}; they stay private")),
             (_, Mode::Coherent) => {
-                return Err(PagerError::BadArgument {
-                    detail: format!("{conflict}; start the pager before filling the memory"),
-                });
+                return Err(incoherent(&format!("{conflict}; start the pager before filling the memory")));
             }
         }
         self.run(|range| range.membership.iter_mut().for_each(|member| member.is_confirmed = true))
@@ -202,7 +277,7 @@ impl SharedRange {
     fn ask(&self, page: u64, question: Question) -> Result<Reply, PagerError> {
         let (caller, reply) = mpsc::sync_channel(1);
         self.submit(Box::new(move |range| range.ask(page, question, caller)))?;
-        match receive(&reply, self.target.fault_deadline()) {
+        match receive(&reply, self.question_deadline) {
             Some(Reply::NotMember) => Err(self.failure(Status::Removed)),
             Some(reply) => Ok(reply),
             None => Err(self.failure(Status::Joined)),
@@ -218,7 +293,7 @@ impl SharedRange {
         match status {
             Status::Mismatched(theirs) => PagerError::BadArgument {
                 detail: format!(
-                    "the other pagers of this range use {}, and this one {}; use the same, or another range name (WEFT_PAGER_RANGE)",
+                    "the other pagers of this range use {}, and this one {}; use the same sharing= (WEFT_PAGER_SHARING), or another range name (WEFT_PAGER_RANGE)",
                     describe(theirs),
                     describe(self.terms)
                 ),

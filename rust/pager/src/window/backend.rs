@@ -42,7 +42,7 @@ impl Backend {
     }
 
     /// Serves the program's own memory, whose resident pages keep their content.
-    pub fn signals_in_place(span: Span, announcer: Arc<Announcer>) -> Result<Self, PagerError> {
+    pub fn signals_in_place(span: Span, is_coherent: bool, announcer: Arc<Announcer>) -> Result<Self, PagerError> {
         let (start, mut resident) = (span.base() as u64, RangeSet::new());
         Pagemap::open()
             .and_then(|pagemap| {
@@ -56,8 +56,9 @@ impl Backend {
             span.each_page_in_memory(|index| resident.insert(address_of(index)..address_of(index + 1)))
                 .map_err(PagerError::system("scan the memory for resident pages"))?;
         }
-        let pages = ProtectedPages::new(span, &[span], backing, resident, true, announcer);
-        Ok(Self::Signals(Arc::new(pages.map_err(PagerError::unprotectable)?)))
+        let pages = ProtectedPages::new(span, &[span], backing, resident, true, announcer)
+            .map_err(PagerError::unprotectable)?;
+        Ok(Self::Signals(Arc::new(if is_coherent { pages.coherent() } else { pages })))
     }
 
     /// Makes the missing pages of a range fault.

@@ -43,7 +43,7 @@ use crate::page_hash::checksum;
 use crate::page_operations::Installer;
 use crate::residency::pinned_page_checksums::PinnedWrites;
 use crate::residency::share_of_free_memory::{Share, limit_of};
-use crate::setup::{check_options, open_uffd};
+use crate::setup::{check_options, needs_signals, open_uffd};
 use crate::window::backend::Backend;
 use crate::window::inbox::Inbox;
 use crate::window::keeper::Keeper;
@@ -151,18 +151,14 @@ impl WindowState {
         let leaves = matches!(origin, Origin::Homes(_));
         let method = (leaves && mode != RegionMode::Read).then(EvictionMethod::of_this_machine);
         let announcer = Arc::new(Announcer::new(name));
-        let backend = if !Uffd::is_unavailable() {
-            Backend::userfaultfd(open_uffd(
-                mode,
-                method,
-                terms.is_some_and(|terms| terms.mode == Mode::Coherent),
-                options,
-            )?)?
+        let is_coherent = terms.is_some_and(|terms| terms.mode == Mode::Coherent);
+        let backend = if !needs_signals(is_coherent) {
+            Backend::userfaultfd(open_uffd(mode, method, is_coherent, options)?)?
         } else if leaves {
             let parts: Vec<_> = window.pieces().iter().map(|piece| span_at(piece.address, piece.len)).collect();
             Backend::signals(span, &parts, mode != RegionMode::Read, Arc::clone(&announcer))?
         } else {
-            Backend::signals_in_place(span, Arc::clone(&announcer))?
+            Backend::signals_in_place(span, is_coherent, Arc::clone(&announcer))?
         };
         if method == Some(EvictionMethod::Copy) && limit.is_some() && matches!(options.local, LocalBudget::Bytes(_)) {
             weft_sys::reclaim::probe().map_err(PagerError::cannot_evict)?;
@@ -283,11 +279,12 @@ impl WindowState {
 
     /// Whether it ever does.
     pub fn causes_events(&self) -> bool {
-        self.covers().is_some() || self.method() == Some(EvictionMethod::Copy) || self.is_coherent()
+        let sets_aside = self.is_coherent() && matches!(self.backend(), Backend::Userfaultfd { .. });
+        self.covers().is_some() || self.method() == Some(EvictionMethod::Copy) || sets_aside
     }
 
     /// What marks lost pages; `None` if poison does.
-    pub(super) fn covers(&self) -> Option<&Covers> {
+    pub fn covers(&self) -> Option<&Covers> {
         self.kernel.covers.as_ref()
     }
 
@@ -325,6 +322,11 @@ impl WindowState {
     /// How long a fault may take.
     pub fn fault_deadline(&self) -> Duration {
         self.fault_deadline
+    }
+
+    /// How long a fault may take if the node that it needs does not respond.
+    pub fn outage_deadline(&self) -> Duration {
+        self.fault_deadline + self.outage_timeout
     }
 
     /// Whether the program has to wait for unreachable lenders, instead of exceeding its budget.

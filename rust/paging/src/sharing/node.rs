@@ -107,6 +107,11 @@ impl Node {
         self.member.waiting()
     }
 
+    /// Since when the first of those threads has waited.
+    pub fn waiting_since(&self) -> Option<Instant> {
+        self.member.waiting_since()
+    }
+
     /// The pages with the most remote faults, descending.
     pub fn hottest(&self) -> &[HotPage] {
         self.member.heat.hottest()

@@ -94,12 +94,20 @@ impl Backing {
             let backing = Self::new(file, origin, Kind::Alias(alias))?;
             return alias.keep_from_children().map(|()| backing);
         }
-        let probe = Mapping::missing(PAGE_BYTES, true)?;
-        probe.span().forbid()?;
-        file.write_all_at(&[0], probe.base() as u64).map_err(|_| io::ErrorKind::Unsupported)?;
+        Self::probe_private()?;
         // Parts of a mapping merge again only if it was written before it was split.
         span.mark_dirty()?;
         Self::new(file, 0, Kind::Private)
+    }
+
+    /// Checks that private memory can be reached [in place](Self::in_place).
+    ///
+    /// # Errors
+    /// As there.
+    pub fn probe_private() -> io::Result<()> {
+        let (file, probe) = (File::options().write(true).open(MEMORY)?, Mapping::missing(PAGE_BYTES, true)?);
+        probe.span().forbid()?;
+        Ok(file.write_all_at(&[0], probe.base() as u64).map_err(|_| io::ErrorKind::Unsupported)?)
     }
 
     fn new(file: File, origin: u64, kind: Kind) -> io::Result<Self> {
@@ -110,6 +118,11 @@ impl Backing {
     /// Whether the pages are copy-on-write memory.
     pub fn is_private(&self) -> bool {
         matches!(self.kind, Kind::Private)
+    }
+
+    /// Whether a region's pages would read as zeros after `MADV_DONTNEED`.
+    pub fn is_anonymous_region(&self) -> bool {
+        matches!(self.kind, Kind::Moved)
     }
 
     /// Copies `source`, which no other thread may use, to `address`.

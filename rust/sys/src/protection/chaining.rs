@@ -5,6 +5,7 @@
 //! * `sigaction` and `signal` only record the program's action for SIGSEGV. It gets the signals that are not page faults.
 //! * `pthread_sigmask` and `sigprocmask` do not block SIGSEGV, because the kernel kills a thread that faults then.
 //! * `mprotect` and `pkey_mprotect` refuse paged memory, whose missing pages would read as zeros.
+//! * `madvise` refuses to discard paged memory that would then read as zeros, unknown to its pager.
 //!
 //! Loaded libraries get the replacements in their global offset tables. Later ones get them from the loader, before their
 //! constructors run, because the C library's symbols are changed too.
@@ -38,18 +39,21 @@ const HIGH_FLAGS: c_int = libc::SA_ONSTACK | libc::SA_RESTART | libc::SA_NODEFER
 /// No address of a program has more bits.
 const ADDRESS_BITS: u32 = 56;
 
+type RangeTest = fn(Range<u64>) -> bool;
 type SetMask = unsafe extern "C" fn(c_int, *const sigset_t, *mut sigset_t) -> c_int;
 
 /// The pager's functions, and the originals of the redirected ones.
 struct Functions {
     handler: Handler,
-    is_paged: fn(Range<u64>) -> bool,
+    is_paged: RangeTest,
+    refuses_discard: RangeTest,
     sigaction: unsafe extern "C" fn(c_int, *const libc::sigaction, *mut libc::sigaction) -> c_int,
     signal: unsafe extern "C" fn(c_int, sighandler_t) -> sighandler_t,
     pthread_sigmask: SetMask,
     sigprocmask: SetMask,
     mprotect: unsafe extern "C" fn(*mut c_void, usize, c_int) -> c_int,
     pkey_mprotect: unsafe extern "C" fn(*mut c_void, usize, c_int, c_int) -> c_int,
+    madvise: unsafe extern "C" fn(*mut c_void, usize, c_int) -> c_int,
 }
 
 unsafe extern "C" {
@@ -57,18 +61,20 @@ unsafe extern "C" {
 }
 
 /// Puts `handler` in front of the current action. The arguments must be the same each time.
-pub(super) fn install(handler: Handler, is_paged: fn(Range<u64>) -> bool) {
+pub(super) fn install(handler: Handler, is_paged: RangeTest, refuses_discard: RangeTest) {
     if FUNCTIONS.get().is_none() {
         // Not `get_or_init`: a child that is forked during these lookups would wait for them forever.
         let _ = FUNCTIONS.set(Functions {
             handler,
             is_paged,
+            refuses_discard,
             sigaction: original(c"sigaction", libc::sigaction as _),
             signal: original(c"signal", libc::signal as _),
             pthread_sigmask: original(c"pthread_sigmask", libc::pthread_sigmask as _),
             sigprocmask: original(c"sigprocmask", libc::sigprocmask as _),
             mprotect: original(c"mprotect", libc::mprotect as _),
             pkey_mprotect: original(c"pkey_mprotect", pkey_mprotect as _),
+            madvise: original(c"madvise", advise_directly as _),
         });
     }
     // SAFETY: zeroed actions are valid, and the handler has the signature that its flags say.
@@ -157,7 +163,7 @@ fn original<F: Copy>(name: &CStr, linked: F) -> F {
 }
 
 /// The name, the original and the replacement of each redirected function.
-fn replacements() -> [(&'static CStr, *const (), *const ()); 6] {
+fn replacements() -> [(&'static CStr, *const (), *const ()); 7] {
     let theirs = functions();
     [
         (c"sigaction", theirs.sigaction as _, set_action as _),
@@ -166,6 +172,7 @@ fn replacements() -> [(&'static CStr, *const (), *const ()); 6] {
         (c"sigprocmask", theirs.sigprocmask as _, set_process_mask as _),
         (c"mprotect", theirs.mprotect as _, protect as _),
         (c"pkey_mprotect", theirs.pkey_mprotect as _, protect_with_key as _),
+        (c"madvise", theirs.madvise as _, advise as _),
     ]
 }
 
@@ -268,6 +275,25 @@ unsafe extern "C" fn protect(start: *mut c_void, len: usize, permissions: c_int)
 unsafe extern "C" fn protect_with_key(start: *mut c_void, len: usize, permissions: c_int, key: c_int) -> c_int {
     // SAFETY: as above.
     unless_paged(start, len, || unsafe { (functions().pkey_mprotect)(start, len, permissions, key) })
+}
+
+/// Fails with `EINVAL`, as for locked memory, instead of discarding pages behind their pager's back.
+unsafe extern "C" fn advise(start: *mut c_void, len: usize, advice: c_int) -> c_int {
+    let discards = matches!(advice, libc::MADV_DONTNEED | libc::MADV_DONTNEED_LOCKED | libc::MADV_FREE);
+    // SAFETY: errno is this thread's, and these are the caller's arguments for the original.
+    unsafe {
+        if discards && (functions().refuses_discard)(start as u64..(start as u64).saturating_add(len as u64)) {
+            *libc::__errno_location() = libc::EINVAL;
+            return -1;
+        }
+        (functions().madvise)(start, len, advice)
+    }
+}
+
+/// Stands in for the linked function, which `weft run` replaces.
+unsafe extern "C" fn advise_directly(start: *mut c_void, len: usize, advice: c_int) -> c_int {
+    // SAFETY: these are the caller's arguments for it.
+    unsafe { libc::syscall(libc::SYS_madvise, start, len, advice) as c_int }
 }
 
 /// Fails with `EACCES` instead of making a call on paged memory.

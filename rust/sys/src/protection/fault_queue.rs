@@ -53,6 +53,7 @@ struct Entry {
     newest: AtomicPtr<Record>,
     mappings: AtomicUsize,
     must_shrink: AtomicBool,
+    refuses_discard: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -135,10 +136,16 @@ impl FaultQueue {
         entry.eventfd.store(waker.as_fd().as_raw_fd(), SeqCst);
         entry.eventfd_inode.store(inode, SeqCst);
         entry.mappings.store(0, SeqCst);
+        entry.refuses_discard.store(false, SeqCst);
         entry.open_in.store(process, SeqCst);
         ENTRIES_USED.fetch_max(index + 1, SeqCst);
-        chaining::install(handle, is_paged);
+        chaining::install(handle, is_paged, refuses_discard);
         Ok(Self { entry, waker, process: Process::this() })
+    }
+
+    /// Makes the C library's `madvise` fail instead of discarding pages of the range.
+    pub fn refuse_discard(&self) {
+        self.entry.refuses_discard.store(true, SeqCst);
     }
 
     /// Takes the threads that have faulted since the last call, oldest first.
@@ -245,6 +252,12 @@ fn open_entries() -> impl Iterator<Item = &'static Entry> {
 
 fn is_paged(range: Range<u64>) -> bool {
     open_entries().any(|entry| entry.overlaps(&range))
+}
+
+fn refuses_discard(range: Range<u64>) -> bool {
+    // An allocator may call this often, and finding the open entries takes a system call.
+    let refuses = |entry: &Entry| entry.refuses_discard.load(SeqCst) && entry.overlaps(&range);
+    ENTRIES[..ENTRIES_USED.load(SeqCst)].iter().any(refuses) && open_entries().any(refuses)
 }
 
 extern "C" fn handle(_: c_int, info: *mut libc::siginfo_t, context: *mut c_void) {

@@ -62,9 +62,6 @@ impl Network for RangeNetwork {
                 Err(dead())
             }
             Err(TransportError::Refused { code: Code::WrongCluster, .. }) => Err(dead()),
-            Err(error @ (TransportError::WrongSecret { .. } | TransportError::Garbage { .. })) => {
-                Err(DialError::Stranger(error.to_string()))
-            }
             Err(error) => Err(DialError::Unreachable(error.to_string())),
         }
     }

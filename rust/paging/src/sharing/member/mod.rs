@@ -158,6 +158,10 @@ impl Member {
         self.asks.values().filter(|ask| matches!(ask.purpose, Purpose::Fault(Some(_)))).count()
     }
 
+    pub fn waiting_since(&self) -> Option<Instant> {
+        self.asks.values().filter_map(|ask| if let Purpose::Fault(since) = ask.purpose { since } else { None }).min()
+    }
+
     /// The pages that the program does not have, and that may not be zero.
     pub fn absent(&self) -> Vec<Range<u64>> {
         self.pages

@@ -141,7 +141,7 @@ impl<'a> Remover<'a> {
             }
             mailbox.changes(position).1
         };
-        let source = Source { uffd, pagemap, has_moved, repeated, gaps };
+        let source = Source { uffd: Some(uffd), pagemap, has_moved, repeated, gaps };
         self.copiers[position].take(pages, mailbox.block(position), source).unwrap_or_default()
     }
 }
