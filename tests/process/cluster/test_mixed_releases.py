@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.chain import engine_path
 from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS
@@ -242,3 +243,57 @@ def test_full_pool_of_0_4_is_upgraded_under_a_job(tmp_path, release_0_4):
             for version in (python, sys.executable):
                 three[0].run(version, "-c", _CHECK_POOL, arrays)
         assert (paged.returncode, int(arrays) > 20) == (0, True)
+
+
+@pytest.mark.timeout(900, func_only=True)
+@pytest.mark.parametrize("is_chain", [False, True], ids=["sqlite", "chain"])
+def test_pool_of_0_5_is_upgraded_under_its_programs(tmp_path, is_chain):
+    python = str(python_of("02a88b3b"))
+    earlier, path = str(Path(python).with_name("weft")), ("env", f"PATH={engine_path()}")
+    with machines(tmp_path, "ada", "bob", "cyd", "dee") as four, ExitStack() as stack:
+        ada, *_, dee = four
+        invitation = re.search(r"--join (\S+)", ada.run(earlier, "up", "--lend", "96MiB"))[1]
+        for machine in four[1:]:
+            machine.run(earlier, "up", "--lend", "96MiB", "--join", invitation)
+        if is_chain:
+            ada.run(
+                earlier, "chain", "found", "first.json", *(one.run(earlier, "chain", "key").strip() for one in four)
+            )
+            for machine in four:
+                machine.run(*path, f"WEFT_CHAIN={ada.home}/first.json", earlier, "up")
+        ada.run(python, "-c", "import weft; weft.connect(timeout=60).array('x', (600_000, 2), 'i4', replicas=2)")
+        job = (earlier, "run", "--local", "32MiB", "--remote", "96MiB", "--", python, str(PROGRAMS / "steady_load.py"))
+        paged = stack.enter_context(dee.start(*job, "job", "job", "48"))
+        records = [tmp_path / f"column-{column}" for column in range(2)]
+        writers = []
+        for column, record in enumerate(records):
+            record.touch()
+            program = (python, str(PROGRAMS / "column_writer.py"), "x", str(column), "1000", str(record))
+            writers.append(stack.enter_context(four[column].service(f"writer{column}", *program)))
+            writers[-1].start()
+
+        def await_progress():
+            files = [dee.home / "job.rounds", *records]
+            wait_until(lambda: all(file.exists() for file in files))
+            goals = [file.stat().st_size + 20 for file in files]
+            wait_until(
+                lambda: all(file.stat().st_size >= goal for file, goal in zip(files, goals, strict=True)),
+                describe_failure=lambda: str([writer.log for writer in writers]),
+            )
+
+        await_progress()
+        settings = path
+        if is_chain:
+            assert "weft chain found NEW.json" in ada.try_run(*path, "weft", "up", "--restart").stderr
+            for machine in four:
+                machine.run("weft", "chain", "pause")
+            ada.run("weft", "chain", "found", "second.json")
+            settings = (*path, f"WEFT_CHAIN={ada.home}/second.json")
+        for machine in four:
+            machine.run(*settings, "weft", "up", "--restart")
+            wait_until(lambda machine=machine: folders_of_servers(machine) == {Path(sys.executable).parent})
+        await_progress()
+        for writer in writers:
+            writer.kill()
+        assert ada.run(sys.executable, str(PROGRAMS / "check_columns.py"), "x", "1000", *map(str, records)) == "right\n"
+    assert paged.returncode == 0
