@@ -23,7 +23,7 @@ ROWS, ROW = 8, 1 << 17
 """Rows of 1 MiB, so that each array is on every machine. The first elements of a row are not shared."""
 SHARED = slice(WRITERS + 1, None)
 REGION_BYTES = 12 << 20
-PAUSE_S = 0.05
+PAUSE_S = 0.1
 
 
 def require(is_right, what):
