@@ -56,21 +56,22 @@ class Defaults(Workload):
         command = self.as_user(host, str(PROGRAMS / "with_defaults.py"), role, str(number))
         return self.own(host.service(f"{role}{number}", *command))
 
-    def run(self, role: str, host: Machine | None = None) -> str:
+    def run(self, role: str, host: Machine | None = None, meanwhile=lambda: None) -> str:
         program = self.program(host or self.hosts[1], role, 0)
         program.launch()
-        status, output = program.end(_DEADLINE_S)
+        self.wait(lambda: meanwhile() or not program.is_alive)
+        status, output = program.end()
         assert status == 0, f"{role}: {output[-2000:]}"
         self.services.remove(program)
         return output
 
-    def wait(self, condition) -> None:
+    def wait(self, condition, failure: str = "") -> None:
         def holds() -> bool:
             for service in self.services:
                 assert "WRONG" not in service.log, f"{service.name}: {service.log[-500:]}"
             return condition()
 
-        wait_until(holds, deadline_s=_DEADLINE_S)
+        wait_until(holds, deadline_s=_DEADLINE_S, describe_failure=lambda: failure)
 
     def acknowledged(self, role: str, number: int) -> int:
         path = self.folder / f"{role}{number}.record"
@@ -89,7 +90,7 @@ class Defaults(Workload):
 
     def await_repair(self, host: Machine | None = None) -> None:
         """A killed flusher is started again first, because copies of its region wait for it."""
-        self.wait(lambda: self.workers["flusher", 0].launch() or not self.run("lacking", host))
+        self.run("repaired", host, meanwhile=self.workers["flusher", 0].launch)
 
     def disturb_quiet_array(self) -> str:
         """Kill its overlapping writers in the middle of their writes, and return its digest."""
@@ -135,7 +136,7 @@ class Defaults(Workload):
                 "counted" in (now := one.log[-100:]) and now != old for one, old in zip(members, before, strict=True)
             )
 
-        self.wait(have_counted)
+        self.wait(have_counted, "a member of the range never sees the write of the other")
 
     def kill_machine(self, victim: Machine, _: Machine) -> None:
         for process in victim.processes():

@@ -22,8 +22,8 @@ WRITERS = 3
 ROWS, ROW = 8, 1 << 17
 """Rows of 1 MiB, so that each array is on every machine. The first elements of a row are not shared."""
 SHARED = slice(WRITERS + 1, None)
-REGION_BYTES = 12 << 20
-PAUSE_S = 0.1
+REGION_BYTES = 8 << 20
+PAUSE_S = 0.25
 
 
 def require(is_right, what):
@@ -147,13 +147,16 @@ def check(_):
         require(done <= set(lines), f"appended lines are lost: {sorted(done - set(lines))[:9]}")
 
 
-def lacking(_):
-    """Prints the regions that have a part without two live replicas."""
-    for info in cluster.capacity().regions:
-        require(not info.lost_extents, f"{info.alias or info.name} has lost data")
-        extents = [extent for band in info.layout.bands for extent in band.extents]
-        if info.silent or any(len(extent.replicas) != info.replicas or extent.copies for extent in extents):
-            print(info.name)
+def is_repaired(info):
+    require(not info.lost_extents, f"{info.alias or info.name} has lost data")
+    extents = [extent for band in info.layout.bands for extent in band.extents]
+    return not info.silent and all(len(extent.replicas) == info.replicas and not extent.copies for extent in extents)
+
+
+def repaired(_):
+    """Ends when every part of every region has all its replicas, on live lenders."""
+    while not all(map(is_repaired, cluster.capacity().regions)):
+        time.sleep(PAUSE_S)
 
 
 if __name__ == "__main__":
