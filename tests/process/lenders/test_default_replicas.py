@@ -145,9 +145,10 @@ def test_coordinator_of_0_5_is_named_and_does_not_keep_one_copy_silently(tmp_pat
             tmp_path / "data", PYTHONPATH=str(package_of("02a88b3b", tmp_path)), WEFT_SECRET=secret
         ) as released,
         weft.connect(released.url, secret=secret) as cluster,
-        pytest.raises(errors.NotSupported, match=rf"runs Weft 0\.5\.0.* this program {weft.__version__}; upgrade"),
     ):
-        cluster.region("r", size=MIB)
+        cluster.ask(cluster.coordinator.found("weft"))
+        with pytest.raises(errors.NotSupported, match=rf"runs Weft 0\.5\.0.* this program {weft.__version__}; upgrade"):
+            cluster.region("r", size=MIB)
 
 
 def test_forgotten_journal_variable_is_refused(tmp_path) -> None:
@@ -157,3 +158,13 @@ def test_forgotten_journal_variable_is_refused(tmp_path) -> None:
     assert not (tmp_path / "journal.sqlite").exists()
     with Coordinator(tmp_path, WEFT_JOURNAL="sqlite") as separate:
         assert separate.get("/health")["role"] == "writer"
+
+
+def test_machine_with_the_only_copy_of_an_object_does_not_leave(tmp_path) -> None:
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        ada.run("weft", "up", "--lend", "0")
+        bob.run("weft", "up", "--lend", "0", "--join", f"{ada.run('weft', 'secret', 'show').strip()}@{ada.address}")
+        bob.run(sys.executable, "-c", "import weft; c = weft.connect(); [c.put(bytes([n]), 1) for n in range(40)]")
+        assert "would lose its only copy" in bob.try_run("sh", "-c", "weft down --forget </dev/null").stderr
+        ada.run("weft", "node", "drain", "bob", "--wait")
+        bob.run("sh", "-c", "weft down --forget </dev/null")

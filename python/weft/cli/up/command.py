@@ -38,7 +38,7 @@ from weft.cli.up.joining import (
     parse_flags,
     remembered,
 )
-from weft.cli.up.leaving import keep_region_memory, leave_cluster, warn_of_objects
+from weft.cli.up.leaving import keep_objects, keep_region_memory, leave_cluster
 from weft.cli.up.lock import RunningLock, lock_pid, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.cli.up.own_scope import in_own_scope
@@ -242,9 +242,9 @@ def down(forget: bool, force: bool) -> None:
         pid = running_pid(directory)
         if pid is not None and not force:
             own = settings or config.MachineSettings()
-            keep_region_memory(pid, running_node(directory, own), own)
             if forget:
-                warn_of_objects(running_node(directory, own), own)
+                keep_objects(running_node(directory, own), own)
+            keep_region_memory(pid, running_node(directory, own), own)
         if not stop_running(directory, pass_on):
             click.echo("weft is not up on this machine")
         elif forget:

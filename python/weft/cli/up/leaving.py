@@ -58,15 +58,17 @@ def keep_region_memory(pid: int, node_id: str, settings: config.MachineSettings)
                 )
 
 
-def warn_of_objects(node_id: str, settings: config.MachineSettings) -> None:
-    """Warn if a machine that leaves its cluster permanently takes the only copy of objects with it."""
+def keep_objects(node_id: str, settings: config.MachineSettings) -> None:
+    """Ask if a machine that leaves its cluster permanently has the only copy of objects. Raises CommandFailed."""
+    count = 0
     with Client(settings.url, patience_s=_PATIENCE_S) as client, suppress(WeftError):
-        if client.show_cluster().nodes > 1 and (count := client.show_node_memory(node_id=node_id).objects_alone):
-            click.echo(
-                f"weft: the cluster loses its only copy of {format_count(count, 'object')}, which stays in this "
-                "machine's archived files",
-                err=True,
-            )
+        if client.show_cluster().nodes > 1:
+            count = client.show_node_memory(node_id=node_id).objects_alone
+    if count:
+        _ask(
+            f"the cluster would lose its only copy of {format_count(count, 'object')}",
+            f"copy that to other machines with `weft node drain {node_id} --wait`",
+        )
 
 
 def leave_cluster(pid: int, own: str, settings: config.MachineSettings) -> None:
@@ -82,8 +84,8 @@ def leave_cluster(pid: int, own: str, settings: config.MachineSettings) -> None:
             members = client.show_cluster().members
             others = [str(one.node_id) for one in members if str(one.node_id) != own and one.status != "failed"]
     if not others:
+        keep_objects(own, settings)
         keep_region_memory(pid, own, settings)
-        warn_of_objects(own, settings)
         return
     _ask(
         f"{', '.join(others[:_NAMES_MAX])}{(' and others' if len(others) > _NAMES_MAX else '')} depend on the "
