@@ -15,8 +15,8 @@
 //!   [`super::ring_buffers`].
 //! * What if step 5 fails, because the program has protected or moved the page meanwhile? It counts as evicted. Either it is
 //!   clean and equals its copy, or it is dirty and stays for ever.
-//! * What if the program drops a page meanwhile? It [stays](crate::own_events), and so it must become dirty even if it is protected.
-//!   Under `weft run`, the preload library's barrier blocks `mprotect` during an eviction.
+//! * What if the program drops a page meanwhile? It [stays](crate::own_events), without a copy. If it is protected too, it cannot
+//!   be dirtied atomically, and is [kept](crate::kept_pages). Under `weft run`, a barrier blocks the C library's `mprotect` instead.
 //! * What if the program maps other memory in their place? That is marked as dirty again, and none of it is reclaimed.
 //! * What if the process forks meanwhile? The child would get clean pages. The same barrier blocks forks, and a
 //!   child does not inherit the mapping of a window.
@@ -30,6 +30,7 @@ use weft_sys::memory::{OwnMemory, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::reclaim::{self, HeldPages};
 
+use crate::kept_pages::KeptPages;
 use crate::removal::{Pages, Remover, Source, Taken};
 use crate::ring_buffers::RingBuffers;
 use weft_paging::page_bits::{bits_between, bits_of, bridged, runs_of, where_possible};
@@ -38,6 +39,8 @@ use weft_paging::page_bits::{bits_between, bits_of, bridged, runs_of, where_poss
 pub struct Copier {
     memory: Arc<OwnMemory>,
     rings: Arc<Mutex<RingBuffers>>,
+    /// `None` for memory that a child inherits, because a reference does not protect the child's page.
+    kept: Option<Arc<Mutex<KeptPages>>>,
     /// An error tells why this kernel cannot do it safely.
     state: Result<Mutex<State>, String>,
 }
@@ -50,41 +53,61 @@ struct State {
 }
 
 impl Copier {
-    /// Opens `/proc/self/mem`.
+    /// For memory that no child inherits. Opens `/proc/self/mem`.
     ///
     /// # Errors
     /// That fails.
     pub fn new() -> io::Result<Self> {
         let (memory, rings) = (Arc::new(OwnMemory::open()?), Arc::new(Mutex::new(RingBuffers::new())));
-        Ok(Self { memory, rings, state: reclaim::probe().map(|()| Mutex::default()) })
+        Ok(Self { memory, rings, kept: Some(Arc::default()), state: reclaim::probe().map(|()| Mutex::default()) })
+    }
+
+    /// For memory that children inherit. The caller blocks forks and `mprotect` during an eviction.
+    ///
+    /// # Errors
+    /// As for [`new`](Self::new).
+    pub fn for_inherited_memory() -> io::Result<Self> {
+        Ok(Self { kept: None, ..Self::new()? })
     }
 
     /// One for another thread.
     pub fn sibling(&self) -> Self {
         let state = self.state.as_ref().map(|_| Mutex::default()).map_err(String::clone);
-        Self { memory: Arc::clone(&self.memory), rings: Arc::clone(&self.rings), state }
+        Self { memory: Arc::clone(&self.memory), rings: Arc::clone(&self.rings), kept: self.kept.clone(), state }
     }
 
-    /// Marks a clean page as dirty again, or aborts: the kernel could otherwise replace it with zeros at any time.
-    fn keep(&self, pages: Pages, index: u32, source: Source<'_>) {
-        let page = pages.span(index, 1);
-        let is_resident = || source.pagemap.resident_bits(pages.base).is_ok_and(|bits| bits >> index & 1 == 1);
-        if let Err(error) = page.mark_dirty().or_else(|_| self.memory.force_dirty(page.base() as u64))
-            && is_resident()
-            && !(source.has_moved)()
-            && page.mark_dirty().is_err()
-        {
-            let message = format!(
-                "weft: the program is aborted: it has protected a page during its eviction, and /proc/self/mem is not writable ({error}). \
-                 Raise the local memory limit, or use Linux 6.16 or newer\n"
-            );
-            let _ = rustix::io::write(rustix::stdio::stderr(), message.as_bytes());
-            std::process::abort();
+    /// Marks clean pages as dirty again: the kernel could otherwise free them at any time. Returns those that must be kept instead.
+    fn mark_dirty(&self, pages: Pages, source: Source<'_>) -> u64 {
+        let mut to_keep = 0;
+        for index in bits_of(pages.bits) {
+            let page = pages.span(index, 1);
+            if page.mark_dirty().is_ok() {
+                continue;
+            }
+            let is_resident = || source.pagemap.resident_bits(pages.base).is_ok_and(|bits| bits >> index & 1 == 1);
+            if self.kept.is_some() {
+                to_keep |= u64::from(is_resident() || (source.has_moved)()) << index;
+            } else if let Err(error) = self.memory.force_dirty(page.base() as u64)
+                && is_resident()
+                && !(source.has_moved)()
+                && page.mark_dirty().is_err()
+            {
+                abort(&format!("/proc/self/mem is not writable ({error})"));
+            }
         }
+        to_keep
     }
 
     /// Step 3, for those of the `held` pages that are `leaving`. Returns `false` if they are not at their addresses any more.
-    fn copy_and_release(&self, pipe: &HeldPages, held: Pages, leaving: u64, place: Span, source: Source<'_>) -> bool {
+    fn copy_and_release(
+        &self,
+        pipe: &HeldPages,
+        held: Pages,
+        leaving: u64,
+        to_keep: u64,
+        place: Span,
+        source: Source<'_>,
+    ) -> bool {
         #[expect(unsafe_code, reason = "the kernel copies straight into the staging memory")]
         // SAFETY: only the thread that has a place uses it, and the program cannot reach it.
         let (content, _) = unsafe { std::slice::from_raw_parts_mut(place.base(), place.len()) }.as_chunks_mut::<PAGE>();
@@ -94,7 +117,11 @@ impl Copier {
         });
         let has_moved = (source.has_moved)();
         let unread = if has_moved { leaving } else { leaving & !read };
-        for index in bits_of(if unread == 0 { 0 } else { held.bits }) {
+        for index in bits_of(if unread | to_keep == 0 { 0 } else { held.bits }) {
+            if let Some(kept) = self.kept.as_ref().filter(|_| to_keep >> index & 1 == 1) {
+                kept.lock_unpoisoned().take_over(pipe).unwrap_or_else(|cause| abort(&cause));
+                continue;
+            }
             let into = if unread >> index & 1 == 1 { &mut content[index as usize] } else { &mut [0; PAGE] };
             pipe.release(&mut [IoSliceMut::new(into)])
                 .expect("the held pages are in the pipe: did the program close files that it did not open?");
@@ -102,6 +129,16 @@ impl Copier {
         pipe.clear();
         !has_moved
     }
+}
+
+/// Ends a process in which the kernel could free a page that has no copy.
+fn abort(cause: &str) -> ! {
+    let message = format!(
+        "weft: the program is aborted: it has protected or moved a page during its eviction, and {cause}. \
+         Raise the local memory limit, or use Linux 6.16 or newer\n"
+    );
+    let _ = rustix::io::write(rustix::stdio::stderr(), message.as_bytes());
+    std::process::abort();
 }
 
 /// `pages` and the missing ones between them, so that few calls cover them all. Each call waits for the pager, and flushes TLBs.
@@ -150,11 +187,11 @@ impl Remover for Copier {
         let leaving = clean.with(clean.bits & !(source.repeated)(clean));
         // No copy of the others is kept, so they must be dirty before the pipe releases them.
         guarded.release(clean.bits & !leaving.bits);
-        bits_of(clean.bits & !leaving.bits).for_each(|index| self.keep(clean, index, source));
+        let to_keep = self.mark_dirty(clean.with(clean.bits & !leaving.bits), source);
 
         // From here on there is no way back: a clean page may be gone at any time.
         let mut gone = 0;
-        if self.copy_and_release(pipe, held, leaving.bits, place, source) {
+        if self.copy_and_release(pipe, held, leaving.bits, to_keep, place, source) {
             leaving.with(bridged(leaving.bits, gaps)).spans().for_each(|span| drop(span.reclaim()));
             // Step 5 finds the pages that this misses.
             gone = leaving.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);
@@ -170,5 +207,82 @@ impl Remover for Copier {
 
     fn takes_zeros(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use weft_sys::memory::Mapping;
+    use weft_sys::skipped_tests::skip;
+
+    use super::*;
+
+    /// Fewer than can be kept.
+    const RACES: usize = 3000;
+
+    fn copier() -> Option<Copier> {
+        let is_usable = reclaim::probe().is_ok() && reclaim::hiding_keeps_pins();
+        if !is_usable {
+            skip("this kernel cannot keep a protected page");
+        }
+        is_usable.then(|| Copier::new().expect("/proc is mounted"))
+    }
+
+    /// Evicts pages, and calls `repeated` while they are clean.
+    fn evict(copier: &Copier, pages: Pages, repeated: &dyn Fn(Pages) -> u64) -> u64 {
+        let (pagemap, place) =
+            (Pagemap::open().expect("page map"), Mapping::anonymous(64 * PAGE, true).expect("place"));
+        copier.prepare(pages, &pagemap);
+        let source = Source { uffd: None, pagemap: &pagemap, has_moved: &|| false, repeated, gaps: 0 };
+        copier.take(pages, place.span(), source).expect("a pipe").pages
+    }
+
+    fn first_byte(page: Span) -> u8 {
+        let mut byte = [0];
+        page.copy_to(&mut byte);
+        byte[0]
+    }
+
+    #[test]
+    fn page_that_is_protected_while_it_is_clean_survives_reclaim() {
+        let Some(copier) = copier() else { return };
+        let memory = Mapping::anonymous(3 * PAGE, true).expect("mapping");
+        let pages = Pages { base: memory.base() as u64, bits: 0b111 };
+        (0..3).for_each(|index| pages.span(index, 1).copy_from(&[7]));
+        reclaim::collect_new_pages();
+        let protected = pages.span(1, 1);
+        let protect = |_| {
+            protected.forbid().expect("it is ours");
+            0b010
+        };
+        assert_eq!(evict(&copier, pages, &protect) & 0b010, 0);
+        protected.allow_reading().expect("it is ours");
+        protected.reclaim().expect("the probe has passed");
+        assert_eq!(first_byte(protected), 7);
+    }
+
+    #[test]
+    fn mprotect_that_races_an_eviction_loses_no_write() {
+        let Some(copier) = copier() else { return };
+        let memory = Mapping::anonymous(PAGE, true).expect("mapping");
+        let (pages, is_over) = (Pages { base: memory.base() as u64, bits: 1 }, AtomicBool::new(false));
+        let write = || {
+            let (page, mut count) = (pages.span(0, 1), 0_u8);
+            while !is_over.load(Ordering::Relaxed) {
+                page.allow_writing().expect("it is ours");
+                assert_eq!(first_byte(page), count, "a write is lost");
+                count = count.wrapping_add(1);
+                page.copy_from(&[count]);
+                page.make_read_only().expect("it is ours");
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(write);
+            let evicted = (0..RACES).fold(0, |bits, _| bits | evict(&copier, pages, &|clean| clean.bits));
+            is_over.store(true, Ordering::Relaxed);
+            assert_eq!(evicted, 0);
+        });
     }
 }

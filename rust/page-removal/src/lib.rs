@@ -7,6 +7,7 @@
 
 mod copying_out;
 mod eviction_method;
+mod kept_pages;
 mod moving_out;
 mod own_events;
 mod removal;

@@ -57,6 +57,15 @@ impl HeldPages {
         if rustix::io::readv(&self.reader, into)? == wanted { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
+    /// Passes the page that was held first to `other`, without a moment in which it is not held.
+    ///
+    /// # Errors
+    /// None is held, or `other` is full.
+    pub fn pass_first(&self, other: &Self) -> io::Result<()> {
+        splice(&self.reader, None, &other.writer, None, PAGE_BYTES, SpliceFlags::NONBLOCK)?;
+        Ok(())
+    }
+
     /// Releases all pages.
     pub fn clear(&self) {
         if let Some(sink) = &self.sink {
