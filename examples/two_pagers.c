@@ -2,7 +2,11 @@
  *
  *     make install PREFIX=$HOME/.local
  *     export PKG_CONFIG_PATH=$HOME/.local/lib/pkgconfig WEFT_SECRET=$(openssl rand -hex 32)
- *     cc examples/two_pagers.c $(pkg-config --cflags --libs weft) -o two_pagers && ./two_pagers
+ *     cc examples/two_pagers.c $(pkg-config --cflags --libs weft) -o two_pagers
+ *     WEFT_PAGER_SHARING=off ./two_pagers
+ *
+ * These pagers have no coordinator, so the reader gets a private copy, and sees no later write. The variable accepts that.
+ * For coherent memory, use weft_join_pager.
  *
  * On two machines, set WEFT_HOST to each process's address, and exchange addresses and ports out of band.
  */

@@ -137,7 +137,8 @@ typedef struct weft_pager weft_pager_t;
 /* Handles the page faults of `size` bytes from `base`, whole pages of 4096 bytes that stay mapped until weft_pager_stop.
  * Pages that were touched before keep their content. Peers read the memory at WEFT_HOST (127.0.0.1) and weft_pager_port.
  * cluster_id is that of the coordinator's GET /cluster, or NULL to form a cluster with all who have the same secret.
- * Returns NULL on failure. */
+ * Without a coordinator it is not coherent: a fetched page is a private copy. So weft_pager_set_peer fails unless
+ * WEFT_PAGER_SHARING is "off". Returns NULL on failure. */
 weft_pager_t *weft_start_pager(void *base, size_t size, uint32_t node_id, const char *cluster_id);
 /* As weft_start_pager, for node `node_id` of the `total_nodes` in a coordinator's cluster: registers this node's address
  * there, and looks up the others'. coordinator_url is like "http://10.0.0.1:8080", a comma-separated list of such, or
@@ -154,7 +155,8 @@ int weft_pager_stop(weft_pager_t *pager);
 
 /* The port at which peers read this memory. Make it known to them, for example by POST /nodes/{id}/endpoint. */
 int weft_pager_port(weft_pager_t *pager);
-/* Sets a peer's address. The first fault that needs the peer connects to it. */
+/* Sets a peer's address. The first fault that needs the peer connects to it. After weft_start_pager, or as the only node,
+ * this needs WEFT_PAGER_SHARING=off. */
 int weft_pager_set_peer(weft_pager_t *pager, uint32_t node_id, const char *ip, int port);
 
 /* The node that owns a page; WEFT_PAGE_UNOWNED; or less than that for a wrong page, or if a peer does not respond. */

@@ -18,7 +18,7 @@ use crate::coordinator::Coordinator;
 use crate::handles::fail_with;
 use crate::peer_finder::{Member, PeerFinder};
 use crate::peers::Peers;
-use crate::range_record::{Application, Owners, RangeRecord, read_mode};
+use crate::range_record::{Application, Owners, RangeRecord, check_private_copies, read_mode};
 use crate::{handle, status, text, variables};
 
 /// How long the pager's threads have to end; a fault in progress ends by its own deadline.
@@ -33,6 +33,7 @@ pub struct PagerNode {
     pager: Arc<Pager>,
     directory: Arc<PageDirectory>,
     peers: Arc<Peers>,
+    mode: Option<Mode>,
 }
 
 /// Starts a pager over `len` bytes of memory at `base`, as node `node_id` of `total_nodes`. The node must be in the
@@ -129,7 +130,7 @@ impl PagerNode {
         .map_err(|error| error.to_string())?;
         ClaimedPages::serve(peers.endpoint.server().store(), node, span, &peers.source, mode == Some(Mode::Coherent))
             .map_err(|refusal| refusal.to_string())?;
-        Ok(Self { finder: None, pager: Arc::new(pager), directory, peers })
+        Ok(Self { finder: None, pager: Arc::new(pager), directory, peers, mode })
     }
 
     /// Has the directory ask the range, and look up the peers that the program names.
@@ -237,6 +238,11 @@ pub unsafe extern "C" fn weft_pager_set_peer(
     port: c_int,
 ) -> c_int {
     let pager = with!(pager, -1);
+    if pager.mode.is_none()
+        && let Err(reason) = check_private_copies()
+    {
+        return fail_with(reason, -1);
+    }
     // SAFETY: a C string if it is not null, as the header requires.
     let Some(text) = (unsafe { text(ip) }) else { return fail_with("the address is null", -1) };
     match (text.parse::<IpAddr>(), u16::try_from(port)) {

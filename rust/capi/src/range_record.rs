@@ -33,6 +33,17 @@ pub fn read_mode(total_nodes: u32) -> Result<Option<Mode>, String> {
     Ok(mode)
 }
 
+/// Refuses a peer for a pager that shares no range, unless private copies were asked for.
+pub fn check_private_copies() -> Result<(), String> {
+    if variables::text_of(SHARING)?.eq_ignore_ascii_case("off") {
+        return Ok(());
+    }
+    Err(format!(
+        "this pager shares no range, so it would keep a peer's pages after the peer has written them; start every node with \
+         weft_join_pager, which is coherent, or set {SHARING}=off to accept private copies"
+    ))
+}
+
 #[derive(Serialize)]
 pub struct Application {
     name: String,

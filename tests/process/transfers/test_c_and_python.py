@@ -105,6 +105,12 @@ def test_installed_library_builds_c_example(tmp_path: Path) -> None:
         f"cc -Wall -Wextra -Werror examples/two_pagers.c $(pkg-config --cflags --libs weft) -o {tmp_path}/pagers"
     )
     subprocess.run(["sh", "-c", compiling], cwd=ROOT, env=environment, check=True, timeout=60)
+    environment.pop("WEFT_PAGER_SHARING", None)
+    refused = subprocess.run([tmp_path / "pagers"], env=environment, capture_output=True, text=True, timeout=60)
+    assert (refused.returncode, refused.stdout) == (1, "")
+    assert all(step in refused.stderr for step in ("weft_join_pager", "WEFT_PAGER_SHARING=off")), refused.stderr
+
+    environment["WEFT_PAGER_SHARING"] = "off"
     done = subprocess.run([tmp_path / "pagers"], env=environment, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout == "hello from page 3 of node 1\n1 remote fault\n"
