@@ -104,8 +104,11 @@ static void raise_early(void) {
     if (number) signal_to_raise = 0, raise(number);
 }
 
-static void register_early(void) { pthread_atfork(NULL, NULL, write_early), pthread_atfork(NULL, raise_early, raise_early); }
-__attribute__((used, section(".preinit_array"))) static void (*early)(void) = register_early;
+static void register_early(int count, char **words) {
+    if (count > 1 && strcmp(words[1], "without-handlers") == 0) return;
+    pthread_atfork(NULL, NULL, write_early), pthread_atfork(NULL, raise_early, raise_early);
+}
+__attribute__((used, section(".preinit_array"))) static void (*early)(int, char **) = register_early;
 
 static void many(int count) {
     int gate[2];
@@ -243,10 +246,46 @@ static void other_network(void) {
     _exit(zero_pages(data, BYTES) != 0);
 }
 
+/* A new user namespace needs the agent to leave, and then to rejoin through a socket that the sandbox hides. */
+static void nested_sandbox(void) {
+    int status;
+    if (fork() == 0) {
+        if (unshare(CLONE_NEWUSER | CLONE_NEWNET | CLONE_NEWNS) || syscall(SYS_mount, "none", "/var/tmp", "tmpfs", 0, NULL))
+            _exit(dprintf(1, "no namespace\n") < 0);
+        unshare(CLONE_NEWUSER);
+        _exit(0);
+    }
+    CHECK(wait(&status) > 0 && dprintf(1, "status %d\n", WEXITSTATUS(status)));
+}
+
 static int thread_count(void) {
     struct stat tasks;
     CHECK(stat("/proc/self/task", &tasks) == 0);
     return tasks.st_nlink - 2;
+}
+
+static void fail_as_handler(void) { CHECK(!"a fork handler has run"); }
+
+/* The child's second thread is its agent, which keeps it from reading zeros whoever is killed. */
+static void fork_without_handlers(void) {
+    pid_t (*bare_fork)(void) = dlsym(RTLD_DEFAULT, "_Fork");
+    pid_t child = bare_fork();
+    if (child == 0) _exit(thread_count() < 2 || zero_pages(data, BYTES) != 0);
+    CHECK(child > 0);
+    await_children();
+    CHECK(pthread_atfork(fail_as_handler, NULL, NULL) == 0);
+    CHECK(bare_fork() == -1 && errno == ENOMEM);
+}
+
+/* While a process has its userfaultfd open, its evicted pages cannot read as zeros. */
+static void check_at_exit(void) {
+    int has_userfaultfd = 0;
+    for (int number = 0; number < 64; number++) {
+        char path[64], target[64] = "";
+        snprintf(path, sizeof path, "/proc/thread-self/fd/%d", number);
+        has_userfaultfd |= readlink(path, target, sizeof target - 1) > 0 && strstr(target, "userfaultfd");
+    }
+    CHECK(has_userfaultfd && zero_pages(first, MIB) == 0 && dprintf(1, "right\n"));
 }
 
 /* The kernel refuses each fork of this thread, as it does at a limit of processes or of committed memory. */
@@ -336,8 +375,11 @@ int main(int count, char **words) {
     ON("child-has-joined") child_has_joined();
     ON("gap") fork_leaves_gaps();
     ON("raw-clone") raw_clone();
+    ON("without-handlers") fork_without_handlers();
+    ON("last-thread-exits") atexit(check_at_exit), pthread_exit(NULL);
     ON("failed-forks") failed_forks();
     ON("other-network") other_network();
+    ON("nested-sandbox") nested_sandbox();
     ON("killed") orphan(getpid(), 0, 0);
     ON("killed-at-once") orphan(getpid(), 1, 0);
     ON("supervisor-killed") orphan(getppid(), 0, count > 2);

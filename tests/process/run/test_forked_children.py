@@ -1,5 +1,6 @@
 """Forks under `weft run`: killed parents, advice, many children, and what the pager's threads may touch meanwhile."""
 
+import ctypes
 import os
 import signal
 import subprocess
@@ -107,8 +108,30 @@ def test_failed_forks_leave_no_threads_behind(pool, program):
     assert output_of(pool, *ANNOUNCED, program, "failed-forks") == ["right"]
 
 
-def test_fork_is_refused_where_the_child_could_not_reach_the_pager(pool, program):
-    lines = output_of(pool, *ANNOUNCED, program, "other-network")
+@pytest.mark.skipif(needs_gate(), reason="the gate ends paging instead")
+@pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["reported", "announced"])
+def test_fork_without_handlers_gives_the_child_an_agent_or_fails(pool, program, forks):
+    if not hasattr(ctypes.CDLL(None), "_Fork"):
+        pytest.skip("needs glibc 2.34")
+    refusal, *rest = output_of(pool, *forks, program, "without-handlers")
+    assert ("cannot call `_Fork`" in refusal, "call `fork`" in refusal, rest) == (True, True, ["right"])
+
+
+def test_exit_handlers_keep_the_userfaultfd_after_the_agent_has_exited(pool, program):
+    assert output_of(pool, program, "last-thread-exits") == ["right"]
+
+
+def test_process_with_evicted_memory_is_stopped_if_its_agent_cannot_rejoin(pool, program):
+    lines = output_of(pool, program, "nested-sandbox")
+    if "no namespace" in lines:
+        pytest.skip("this user may not create namespaces")
+    assert "cannot rejoin its job" in lines[0]
+    assert lines[1:] == ["status 125", "right"]
+
+
+@pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["reported", "announced"])
+def test_fork_is_refused_where_the_child_could_not_reach_the_pager(pool, program, forks):
+    lines = output_of(pool, *forks, program, "other-network")
     if "no namespace" in lines:
         pytest.skip("this user may not create namespaces")
     assert "from another network namespace" in lines[0]

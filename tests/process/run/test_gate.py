@@ -186,7 +186,8 @@ def test_program_is_stopped_if_a_later_child_could_read_zeros(pool, program):
 
 def test_efault_with_readable_buffers_is_reported_once(pool, program):
     warning, *lines = output_of(pool, program, "reported_fault")
-    assert "the system call uname has failed with EFAULT" in warning
+    assert "the system call uname has failed with EFAULT, and the program has got that error" in warning
+    assert "vm.unprivileged_userfaultfd=1" in warning
     assert lines == natively(program, "reported_fault")
 
 

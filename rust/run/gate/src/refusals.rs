@@ -93,8 +93,8 @@ pub fn report_fault(call: &Call, memory: &ProgramMemory) {
     buffers_of(call).unwrap_or_default().iter().for_each(|buffer| walk.buffer(call, *buffer));
     if are_valid.get() == Some(true) && is_first(call.number, FAULT) {
         (hooks::get().warn)(format_args!(
-            "the system call {name} has failed with EFAULT. Unless the program has passed a bad pointer, paging is the cause, \
-             and its results may be wrong"
+            "the system call {name} has failed with EFAULT, and the program has got that error. If the call succeeds without \
+             `weft run`, it uses memory that Weft has not kept resident; set vm.unprivileged_userfaultfd=1"
         ));
     }
 }

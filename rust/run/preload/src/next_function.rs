@@ -49,6 +49,7 @@ functions! {
     EXECVPE c"execvpe": Execute;
     FEXECVE c"fexecve": unsafe extern "C" fn(c_int, Texts, Texts) -> c_int;
     FORK c"fork": extern "C" fn() -> pid_t;
+    FORK_WITHOUT_HANDLERS c"_Fork": extern "C" fn() -> pid_t;
     FORKPTY c"forkpty": unsafe extern "C" fn(*mut c_int, *mut c_char, *const termios, *const winsize) -> pid_t;
     GETENV c"getenv": unsafe extern "C" fn(*const c_char) -> *mut c_char;
     IOCTL c"ioctl": unsafe extern "C" fn(c_int, c_ulong, *mut c_void) -> c_int;

@@ -100,6 +100,6 @@ fn read_job(setting: &str) -> Option<Job> {
 
 extern "C" fn end_thread(_: *mut c_void) {
     if thread_count::subtract() {
-        agent::dismiss();
+        agent::dismiss_for_exit();
     }
 }

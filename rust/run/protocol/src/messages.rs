@@ -20,7 +20,8 @@ pub enum Method {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Report {
     /// The first message. With a `parent`, that address space is about to fork, and the connection is for its child.
-    Hello { token: Token, parent: Option<u64> },
+    /// A process `is_known` if the pager already serves it.
+    Hello { token: Token, parent: Option<u64>, is_known: bool },
     /// The process has dropped its privileges or changed its root, and waits for [`Order::Device`].
     NeedsDevice,
     /// Comes with one end of a socket pair, the *lifeline*: if the pager closes it, the kernel kills the process. It also comes

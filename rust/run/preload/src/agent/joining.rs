@@ -28,13 +28,22 @@ pub struct Welcome {
 impl Welcome {
     /// With a `parent`, the pager takes a snapshot of that address space for the child that joins through this.
     pub fn request(parent: Option<u64>) -> io::Result<Self> {
+        Self::connect(parent, false)
+    }
+
+    /// For a process that the pager already serves, and so does not refuse as one too many.
+    pub fn request_as_known() -> io::Result<Self> {
+        Self::connect(None, true)
+    }
+
+    fn connect(parent: Option<u64>, is_known: bool) -> io::Result<Self> {
         let connection = Connection::connect(&job().socket, job().socket_path.as_deref()).map_err(|error| match error.kind() {
             kind @ io::ErrorKind::ConnectionRefused => {
                 io::Error::new(kind, "`weft run` has exited, or cannot be reached: from another network namespace, that needs its /var/tmp")
             }
             _ => error,
         })?;
-        connection.send(Report::Hello { token: job().token, parent }, &[])?;
+        connection.send(Report::Hello { token: job().token, parent, is_known }, &[])?;
         match connection.receive()?.0 {
             Order::Welcome { method } => Ok(Self { connection, method }),
             other => Err(refusal(other)),

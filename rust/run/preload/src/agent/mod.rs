@@ -19,7 +19,7 @@ use weft_sys::memory::PAGE_BYTES;
 use crate::job::state::{Access, Membership, Phase, Process, STATE, job};
 use crate::runtime::threads::{self, Promise, Stack, Thread};
 use crate::runtime::{obstacles, own_mappings};
-use joining::Link;
+use joining::{Link, Welcome};
 use purging::Purger;
 use removal::Remover;
 
@@ -80,6 +80,19 @@ pub fn dismiss() -> bool {
         agent.join();
     });
     true
+}
+
+/// Ends the agent with the program's last thread. The exit handlers still run, so the program's table takes over its descriptors.
+pub fn dismiss_for_exit() {
+    let Some(access) = dismiss().then(Access::shared).flatten() else { return };
+    access.process(|process| {
+        let Some(membership) = process.membership.filter(|_| process.phase == Phase::Evicted) else { return };
+        let _limit = obstacles::RaisedFileLimit::to_maximum();
+        let join = |welcome| threads::outside_gate(|| Link::join(Origin::Known(&welcome, membership), false));
+        if let Err(error) = Welcome::request_as_known().and_then(join).map(Link::leave_open) {
+            obstacles::stop(&format!("its exit handlers could not be paged: {}", obstacles::explain(&error)));
+        }
+    });
 }
 
 fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Result<()> {

@@ -7,7 +7,7 @@ use super::file_limit::beyond_file_limit;
 use super::{child_start, deferred_signals};
 use crate::agent::joining::Welcome;
 use crate::job::state::{Access, Phase, Process};
-use crate::next_function::{DAEMON, FORK, FORKPTY};
+use crate::next_function::{DAEMON, FORK, FORK_WITHOUT_HANDLERS, FORKPTY};
 use crate::runtime::obstacles;
 use crate::set_errno;
 
@@ -23,8 +23,8 @@ fn rehearse(process: &mut Process) -> Result<(), (String, c_int)> {
     let needs_privilege = !parent.reports_forks && !weft_sys::call_pins::are_in_use();
     let join = || Welcome::request(None).and_then(|welcome| needs_privilege.then(|| welcome.open_uffd()).transpose());
     match beyond_file_limit(join) {
-        // Only a refusal by the pager keeps it from serving a reported child.
-        Err(error) if !parent.reports_forks || error.kind() == std::io::ErrorKind::Other => {
+        // A reported child that cannot reach the pager is served, but its evicted pages would read as zeros if that is killed.
+        Err(error) if process.phase == Phase::Evicted || error.kind() == std::io::ErrorKind::Other => {
             let number =
                 if matches!(error.kind(), ConnectionRefused | PermissionDenied) { libc::EPERM } else { libc::EAGAIN };
             Err((obstacles::explain(&error), number))
@@ -51,6 +51,30 @@ fn fork_and_return(fork: impl FnOnce() -> libc::pid_t) -> libc::pid_t {
 #[unsafe(no_mangle)]
 extern "C" fn fork() -> libc::pid_t {
     fork_and_return(|| FORK.get()())
+}
+
+/// Forks without the program's fork handlers.
+///
+/// A child with evicted pages needs an agent, and only the C library's `fork` leaves it able to start that thread.
+#[unsafe(export_name = "_Fork")]
+extern "C" fn fork_without_handlers() -> libc::pid_t {
+    let Some(original) = FORK_WITHOUT_HANDLERS.if_found() else { return fork() };
+    // The gate sees the system call, and ends paging.
+    let access = (!weft_sys::call_pins::are_in_use()).then(Access::shared).flatten();
+    if access.as_ref().is_none_or(|access| access.process(|process| process.phase != Phase::Evicted)) {
+        // The access delays the first eviction.
+        return original();
+    }
+    drop(access);
+    if super::has_program_handlers() {
+        obstacles::warn(
+            "the program cannot call `_Fork`: it has evicted memory, which only `fork` passes on, and fork handlers, which \
+             `_Fork` must not run; call `fork`, raise --local, or use `weft run --swap`",
+        );
+        set_errno(libc::ENOMEM);
+        return -1;
+    }
+    fork()
 }
 
 /// Forks inside the C library, as `daemon` does.

@@ -45,6 +45,13 @@ thread_local! {
     static FORK: Cell<Option<ManuallyDrop<Fork>>> = const { Cell::new(None) };
 }
 
+static HAS_PROGRAM_HANDLERS: AtomicBool = AtomicBool::new(false);
+
+/// Whether the program has ever registered a fork handler.
+fn has_program_handlers() -> bool {
+    HAS_PROGRAM_HANDLERS.load(Ordering::Relaxed)
+}
+
 /// Registers this library's handlers, unless they are.
 ///
 /// They must run last before a fork, and first after it. Handlers run in the order of their registration, and a library's
@@ -67,6 +74,7 @@ unsafe fn register(before: Handler, parent: Handler, child: Handler, object: *mu
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __register_atfork(before: Handler, parent: Handler, child: Handler, object: *mut c_void) -> c_int {
     register_handlers();
+    HAS_PROGRAM_HANDLERS.store(true, Ordering::Relaxed);
     // SAFETY: the caller's promise.
     unsafe { register(before, parent, child, object) }
 }
@@ -159,7 +167,7 @@ fn take_over(process: &mut Process, announcement: Option<io::Result<Welcome>>) {
 fn join(process: &mut Process, parent: Membership, announcement: Option<io::Result<Welcome>>) -> bool {
     let reported =
         parent.reports_forks.then(|| job().served_space()).flatten().map(|space| Membership { space, ..parent });
-    let welcome = announcement.unwrap_or_else(|| beyond_file_limit(|| Welcome::request(None)));
+    let welcome = announcement.unwrap_or_else(|| beyond_file_limit(Welcome::request_as_known));
     let welcome = welcome.map_err(|error| obstacles::explain(&error));
     let joined = welcome.and_then(|welcome| match reported {
         Some(membership) => agent::start(process, Origin::Known(&welcome, membership)),
@@ -169,7 +177,7 @@ fn join(process: &mut Process, parent: Membership, announcement: Option<io::Resu
     match joined {
         Ok(true) => process.start_paging(),
         Ok(false) => {}
-        Err(_) if reported.is_some() => {
+        Err(_) if reported.is_some() && process.phase != Phase::Evicted => {
             process.membership = reported;
             return false;
         }

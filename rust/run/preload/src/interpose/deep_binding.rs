@@ -48,6 +48,7 @@ const REPLACED: &[&CStr] = &[
     c"pthread_create",
     c"thrd_create",
     c"fork",
+    c"_Fork",
     c"forkpty",
     c"daemon",
     c"execl",

@@ -7,9 +7,10 @@ use std::ffi::{c_int, c_void};
 
 use crate::agent::joining::Welcome;
 use crate::agent::{self, Origin};
-use crate::job::state::{Access, STATE};
+use crate::job::state::{Access, Phase, STATE};
 use crate::job::thread_count;
 use crate::next_function::{Body, PTHREAD_CREATE, SETNS, THRD_CREATE, UNSHARE};
+use crate::runtime::obstacles;
 use crate::{gate, start};
 
 /// `pthread_exit` may unwind through this.
@@ -66,13 +67,20 @@ fn without_agent(is_needed: bool, call: impl FnOnce() -> c_int) -> c_int {
         return call();
     };
     // Afterwards, the pager's socket may be in another network namespace.
-    let welcome = access.process(|_| Welcome::request(None));
+    let welcome = access.process(|_| Welcome::request_as_known());
     let result = call();
     access.process(|process| {
-        if let (Ok(welcome), Some(membership)) = (welcome, process.membership)
-            && agent::start(process, Origin::Known(&welcome, membership)) == Ok(true)
-        {
-            process.start_paging();
+        let Some(membership) = process.membership else { return };
+        let welcome = welcome.map_err(|error| obstacles::explain(&error));
+        match welcome.and_then(|welcome| agent::start(process, Origin::Known(&welcome, membership))) {
+            Ok(true) => process.start_paging(),
+            // Its evicted pages would read as zeros if the pager is killed.
+            Err(cause) if process.phase == Phase::Evicted => {
+                obstacles::stop(&format!(
+                    "it has evicted memory, and cannot rejoin its job in a new namespace: {cause}"
+                ));
+            }
+            Ok(false) | Err(_) => {}
         }
     });
     result

@@ -86,10 +86,10 @@ impl Pager {
 
     fn hear_newcomer(&mut self, Newcomer { connection, stage }: Newcomer) {
         match (connection.receive(), stage) {
-            (Ok((Report::Hello { token, parent }, _)), Stage::Connected(_))
+            (Ok((Report::Hello { token, parent, is_known }, _)), Stage::Connected(_))
                 if are_equal(&token, &self.settings.token) =>
             {
-                self.welcome(connection, parent.map(SpaceId));
+                self.welcome(connection, parent.map(SpaceId), is_known);
             }
             (Ok((Report::NeedsDevice, _)), stage @ Stage::Welcomed(_)) => {
                 let device = OpenOptions::new().read(true).write(true).open("/dev/userfaultfd").ok();
@@ -120,9 +120,10 @@ impl Pager {
         }
     }
 
-    fn welcome(&mut self, connection: Watched<Connection>, parent: Option<SpaceId>) {
+    fn welcome(&mut self, connection: Watched<Connection>, parent: Option<SpaceId>, is_known: bool) {
         let files = (self.processes.len() + self.newcomers.len() + 1) as u64 * FILES_PER_PROCESS + FILES_KEPT;
-        if getrlimit(Resource::Nofile).current.is_some_and(|limit| files > limit) && !self.processes.is_empty() {
+        let is_full = getrlimit(Resource::Nofile).current.is_some_and(|limit| files > limit);
+        if is_full && !is_known && !self.processes.is_empty() {
             return drop(connection.send(refusal(Errno::MFILE.into()), &[]));
         }
         if parent.is_none_or(|parent| self.processes.contains_key(&parent)) {
