@@ -61,12 +61,16 @@ class NatsServer(Service):
     def url(self) -> str:
         return f"nats://127.0.0.1:{self.port}"
 
+    def journal(self, name: str) -> str:
+        """A value for WEFT_JOURNAL."""
+        return f"{self.url}/{name}?monitor=127.0.0.1:{self.monitor_port}"
+
     def place(self, name: str) -> JournalPlace:
         return JournalPlace(
             kind=JournalKind.NATS,
             servers=(self.url,),
             name=name,
-            monitor=f"http://127.0.0.1:{self.monitor_port}",
+            monitors=(f"http://127.0.0.1:{self.monitor_port}",),
             shown=f"{self.url}/{name}",
         )
 

@@ -275,7 +275,7 @@ def test_invalid_journal_address_or_lease_names_variable(
 
 
 def test_journal_flag_overrides_environment(tmp_path: Path) -> None:
-    env = {"WEFT_DATA_DIR": str(tmp_path), "WEFT_JOURNAL": "nats://h:4222"}
+    env = {"WEFT_DATA_DIR": str(tmp_path), "WEFT_JOURNAL": "nats://h:4222?monitor=h:8222"}
     assert read_coordinator_settings(env).journal.is_shared
     assert not read_coordinator_settings(env, journal="sqlite").journal.is_shared
 

@@ -35,9 +35,11 @@ class LedgerCluster:
         self.of_kind = defaultdict[str, list[Service]](list)
         nats = NatsCluster(workload.folder / "nats").servers
         self.of_kind["nats"] += map(workload.own, nats)
+        servers = ",".join(f"127.0.0.1:{one.port}" for one in nats)
+        monitors = ",".join(f"127.0.0.1:{one.monitor_port}" for one in nats)
         self.settings = {
             "WEFT_SECRET": secrets.token_hex(32),
-            "WEFT_JOURNAL": f"nats://{','.join(f'127.0.0.1:{one.port}' for one in nats)}/chaos?replicas={len(nats)}",
+            "WEFT_JOURNAL": f"nats://{servers}/chaos?replicas={len(nats)}&monitor={monitors}",
             "WEFT_TERM_LEASE_MS": "1000",
             "WEFT_DA_CHECK_INTERVAL_MS": "100",
             "RECONCILE_RETRY_DELAY_MS": "100",

@@ -70,9 +70,11 @@ class Outage(Workload):
     def start_journal(self, machine):
         if self.seed % 2:
             return f"postgres://weft@{machine.address}:{self.own(PostgresServer(machine=machine)).port}/postgres"
-        (machine.home / "nats.conf").write_text("jetstream { store_dir: store, sync_interval: always }")
+        (machine.home / "nats.conf").write_text(
+            "jetstream { store_dir: store, sync_interval: always }\nhttp_port: 8222"
+        )
         self.serve(machine, "nats", nats_program(), "-c", "nats.conf")
-        return f"nats://{machine.address}:4222"
+        return f"nats://{machine.address}:4222?monitor={machine.address}:8222"
 
     def start_coordinator(self, machine):
         settings = (f"WEFT_SECRET={self.secret}", f"WEFT_JOURNAL={self.journal}", "WEFT_ENCRYPTION=on")

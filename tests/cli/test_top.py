@@ -234,20 +234,24 @@ def test_job_replaces_its_healthy_regions_and_fits_the_terminal():
 @pytest.mark.parametrize(
     ("command", "shown"),
     [
-        ("redis-server --requirepass hunter2 --port 1", "redis-server --requirepass xxxxx --port 1"),
-        ("train '--redis-password=hunter 2' --epochs=3", "train --redis-password=xxxxx --epochs=3"),
-        ("env HF_TOKEN=hunter2 AWS_SECRET_ACCESS_KEY=x go", "env HF_TOKEN=xxxxx AWS_SECRET_ACCESS_KEY=xxxxx go"),
-        ("psql postgres://me:hunter@2@db/sales", "psql postgres://db/sales"),
-        ("curl https://host/data?X-Amz-Signature=abc", "curl https://host/data"),
-        ("""sh -c 'a --api-key "hunter 2" && TOKEN=x b'""", "sh -c 'a --api-key xxxxx && TOKEN=xxxxx b'"),
-        ("serve --max-tokens 9 --tokenizer bpe --key 2 a@b", "serve --max-tokens 9 --tokenizer bpe --key 2 a@b"),
+        ("redis-server --requirepass hunter2 --port 1", "redis-server"),
+        ("/usr/bin/python3 -u ./job.py -pMARKER -u me:MARKER job.py", "python3 job.py"),
+        ("python -m package.train --key MARKER", "python -m package.train"),
+        ("mysql -m MARKER job.py", "mysql"),
+        ("env HF_TOKEN=hunter2 go", "env"),
+        ("psql postgres://me:hunter@2@db/sales", "psql"),
+        ("sh -c 'a --api-key hunter2'", "sh"),
+        (f"echo {'x' * 5000}", "echo"),
     ],
+    ids=lambda text: text[:20],
 )
-def test_command_line_masks_secrets(command, shown):
+def test_command_line_has_only_the_program_and_its_script(command, shown, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "job.py").touch()
     assert command_line(shlex.split(command)) == shown
 
 
 def test_command_line_is_printable_and_bounded():
-    assert command_line(["/bin/sh", "-c", "a\n\x1b[2J\udcff"]) == "sh -c 'a  [2J '"
+    assert command_line(["/bin/a\n\x1b[2J\udcff"]) == "'a  [2J '"
     assert command_line(["x" * 200]) == "x" * 200
     assert command_line(["x" * 201]) == "x" * 199 + "…"

@@ -205,7 +205,7 @@ def test_page_shows_committee_and_receipts(page: BrowserPage) -> None:
 
 
 def test_page_lists_the_coordinators(page: BrowserPage, nats_server: NatsServer) -> None:
-    with Crew({"WEFT_JOURNAL": f"{nats_server.url}/page"}, without=OWN_SETTINGS) as crew:
+    with Crew({"WEFT_JOURNAL": nats_server.journal("page")}, without=OWN_SETTINGS) as crew:
         url = start_coordinator(crew)
         httpx.post(f"{url}/coordinators", json={"address": "http://bob:8080"}).raise_for_status()
         page.resize(1100, 1000)

@@ -32,8 +32,7 @@ def opened(journal: Journal, keyring: Keyring = KEYRING, *, is_shared: bool = Tr
 
 
 def sign(batch: Batch, keyring: Keyring) -> SealedBatch:
-    (signer := opened(MemoryJournal(), keyring)).begin_signing()
-    return signer.seal(batch)
+    return opened(MemoryJournal(), keyring).seal(batch)
 
 
 async def next_batch(journal: Journal) -> Batch:
@@ -78,11 +77,10 @@ async def test_forged_batch_cannot_follow_a_signed_one(forgery: str, count_max: 
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-async def test_released_log_stays_readable_for_earlier_versions(is_shared: bool) -> None:
+async def test_released_log_is_signed_from_its_next_batch(is_shared: bool) -> None:
     journal = opened(await log_signed_by(), is_shared=is_shared)
     assert await read_all(journal) == RELEASED
-    assert journal.seal(await next_batch(journal)).batch.format == 1
-    assert journal.seal(RELEASED[0].batch).batch.format == 2
+    assert journal.seal(await next_batch(journal)).batch.format == 2
 
 
 def test_signature_is_hmac_under_an_hkdf_key(monkeypatch: pytest.MonkeyPatch) -> None:

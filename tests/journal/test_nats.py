@@ -422,7 +422,7 @@ def test_login_and_permission_errors_are_reported(tmp_path: Path) -> None:
     with NatsServer(tmp_path, settings=[USERS.format(limits="enabled")]) as server:
 
         def place(login: str) -> JournalPlace:
-            url = f"nats://{login}@127.0.0.1:{server.port}/rights"
+            url = f"nats://{login}@127.0.0.1:{server.port}/rights?sync=unchecked"
             return parse_journal(url, "WEFT_JOURNAL")
 
         use(place("weft:p%2Fa%3Fs%23s%2520"), lambda journal: journal.append(LOG[0], Position(0)))
@@ -435,7 +435,7 @@ def test_login_and_permission_errors_are_reported(tmp_path: Path) -> None:
 def test_account_with_size_limit_gets_limited_streams(tmp_path: Path) -> None:
     limits = "{ max_file: 64M, max_mem: 8M, max_bytes_required: true }"
     with NatsServer(tmp_path, settings=[USERS.format(limits=limits)]) as server:
-        url = f"nats://weft:p%2Fa%3Fs%23s%2520@127.0.0.1:{server.port}/sized"
+        url = f"nats://weft:p%2Fa%3Fs%23s%2520@127.0.0.1:{server.port}/sized?sync=unchecked"
 
         async def scenario(journal: NatsJournal) -> None:
             tail = await journal.tail()

@@ -11,9 +11,15 @@ from weft.model.journal_address import JournalKind, parse_journal
     [
         ("memory", "memory", (), "weft", 1, ""),
         (" sqlite ", "sqlite", (), "weft", 1, ""),
-        ("nats://a:4222", "nats", ("nats://a:4222",), "weft", 1, ""),
-        ("nats://u:p@a:1,b:2/log?replicas=3", "nats", ("nats://u:p@a:1", "nats://u:p@b:2"), "log", 3, ""),
-        ("nats://a:1?monitor=a:8222", "nats", ("nats://a:1",), "weft", 1, "http://a:8222"),
+        ("nats://a:4222?sync=unchecked", "nats", ("nats://a:4222",), "weft", 1, ""),
+        (
+            "nats://u:p@a:1,b:2/log?replicas=3&monitor=a:3,b:4",
+            "nats",
+            ("nats://u:p@a:1", "nats://u:p@b:2"),
+            "log",
+            3,
+            "http://a:3 http://b:4",
+        ),
         ("postgres://u:p@h/db", "postgres", ("postgresql://u:p@h/db",), "weft", 1, ""),
         (
             "postgres://u:p@h:1,i:2/db",
@@ -37,7 +43,7 @@ def test_setting_names_journal_servers_and_options(
     text: str, kind: str, servers: tuple[str, ...], name: str, replicas: int, monitor: str
 ) -> None:
     place = parse_journal(text, "WEFT_JOURNAL")
-    found = (place.kind, place.servers, place.name, place.replicas, place.monitor)
+    found = (place.kind, place.servers, place.name, place.replicas, " ".join(place.monitors))
     assert found == (kind, servers, name, replicas, monitor)
     assert place.is_shared == (place.kind in (JournalKind.NATS, JournalKind.POSTGRES))
     assert "u:p" not in place.shown
@@ -52,7 +58,9 @@ def test_setting_names_journal_servers_and_options(
         ("nats://u:secret@a:1,,b:2", "names no server"),
         ("nats://a:1?replicas=2", "replicas"),
         ("nats://a:1?replica=3", "replica"),
-        ("nats://a:1/Two Words", "name"),
+        ("nats://a:1/Two Words?sync=unchecked", "name"),
+        ("nats://u:secret@a:1", "sync_interval: always.*monitor="),
+        ("nats://a:1?sync=yes", "unchecked"),
         ("postgres://u:secret@h", "database"),
         ("nats://[x", "not a valid address"),
         ("postgres://u:secret@[x/db", "not a valid address"),

@@ -43,6 +43,7 @@ from weft.model.errors import Misconfigured, WeftError
 from weft.runtime.lending_caps import LendingCaps
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
+from weft.runtime.private_process import forbid_core_dumps
 from weft.runtime.restarting import start_background
 from weft.runtime.stop_signals import handle_stop_signals
 from weft.runtime.system_clock import SystemClock
@@ -92,6 +93,7 @@ def node(coordinator: str | None, replace: bool, remembered: bool, caps_socket: 
     status is 3.
     """
     offer_to_be_killed(LENDER_SCORE)
+    forbid_core_dumps()
     raise_open_files_limit()
     gpus = GpuMeter()
     try:

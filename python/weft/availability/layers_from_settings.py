@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +19,7 @@ from weft.availability.layers import (
     ValidatorAddress,
     celestia_identity,
 )
+from weft.availability.layers.validator_keys import FirstKeys
 from weft.config import (
     CelestiaSettings,
     LayerSettings,
@@ -30,6 +32,7 @@ from weft.journal.envelope import Publisher
 from weft.model.availability import Role
 from weft.model.celestia_namespace import CHOSEN_BYTES
 from weft.model.errors import InvalidField, NoLayer
+from weft.model.url_redaction import redact
 from weft.receipts import PublicKey
 from weft.receipts.publisher_key import PublisherKey
 from weft.runtime.interfaces import Clock, Random
@@ -48,7 +51,7 @@ def open_layers(
 ) -> dict[Role, Layer]:
     """Create the configured layers, if any, without contacting them.
 
-    A layer that needs an archive has it in `directory`.
+    A layer that needs an archive has it in `directory`, and so are the keys of validators.
     """
     layers: dict[Role, Layer] = {}
     if isinstance(settings.primary, MockSettings):
@@ -60,7 +63,7 @@ def open_layers(
     if isinstance(settings.primary, CelestiaSettings):
         layers[Role.PRIMARY] = _celestia(settings.primary, http, clock, key, directory)
     if settings.secondary is not None:
-        layers[Role.SECONDARY] = _quorum(settings.secondary, http, clock, key.public)
+        layers[Role.SECONDARY] = _quorum(settings.secondary, http, clock, key.public, FirstKeys(directory))
     if settings.emergency is not None:
         layers[Role.EMERGENCY] = EmergencyLayer(http, clock, settings.emergency.url, settings.emergency.token)
     return layers
@@ -115,11 +118,13 @@ def _celestia(settings: CelestiaSettings, http: HttpxHttp, clock: Clock, key: Pu
     )
 
 
-def _quorum(settings: QuorumSettings, http: HttpxHttp, clock: Clock, publisher: PublicKey) -> QuorumLayer:
+def _quorum(
+    settings: QuorumSettings, http: HttpxHttp, clock: Clock, publisher: PublicKey, first_keys: FirstKeys
+) -> QuorumLayer:
     return QuorumLayer(
         http,
         clock,
-        [_address(one) for one in settings.validators],
+        [_address(one, first_keys) for one in settings.validators],
         publisher,
         settings.token,
         threshold_percent=settings.threshold_percent,
@@ -127,5 +132,7 @@ def _quorum(settings: QuorumSettings, http: HttpxHttp, clock: Clock, publisher: 
     )
 
 
-def _address(settings: ValidatorSettings) -> ValidatorAddress:
-    return ValidatorAddress(settings.url, PublicKey(settings.public_key) if settings.public_key is not None else None)
+def _address(settings: ValidatorSettings, first_keys: FirstKeys) -> ValidatorAddress:
+    url = redact(settings.url)
+    key = first_keys.find(url) if settings.public_key is None else PublicKey(settings.public_key)
+    return ValidatorAddress(settings.url, key, partial(first_keys.keep, url))

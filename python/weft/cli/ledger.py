@@ -243,9 +243,9 @@ def choose(branch: str, **place: str | None) -> None:
     "--force", is_flag=True, help="Also accept batches that this secret has not signed, as after it was replaced."
 )
 def authenticate(*, force: bool, **place: str | None) -> None:
-    """Accept the journal as it is, and sign it from now on. Coordinators before version 0.5 cannot read it then.
+    """Accept the journal as it is, and sign it with this secret from now on.
 
-    Run it once for a journal from an earlier version, when all coordinators are upgraded and you will not downgrade.
+    Run it with --force after you have replaced the secret without a rotation.
     With SQLite, stop the coordinator first; with NATS or PostgreSQL, they may keep running.
     """
     _run_offline(["--authenticate", "--force"] if force else ["--authenticate"], place)

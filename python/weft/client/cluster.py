@@ -18,6 +18,7 @@ from weft.api.endpoints import EndpointList
 from weft.api.names import NameInfo
 from weft.api.regions import RegionInfo, RegionList
 from weft.client.cache import PATIENCE_MS, Cache
+from weft.client.given_credentials import hide_secret, hide_token
 from weft.client.objects.object_transfers import Objects
 from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.pickled_address import Origin, origin_of, url_from
@@ -111,7 +112,8 @@ def connect(
         patience_s=patience_s,
         outage_timeout_s=outage_timeout_s,
     )
-    cluster._given = (holder or None, token, patience_s)  # noqa: SLF001 - this is its constructor.
+    cluster._given = (holder or None, hide_token(token), patience_s)  # noqa: SLF001 - this is its constructor.
+    hide_secret(key)  # For the pickles that a forked child loads.
     return cluster
 
 
@@ -559,7 +561,7 @@ class Cluster(Session):
 
     def __reduce__(self) -> tuple[object, ...]:
         # What the program gave is passed on. The worker looks up the rest as its parent did.
-        arguments = (",".join(self.urls), self._secret, *self._given, origin_of(self._url, self._secret))
+        arguments = (",".join(self.urls), hide_secret(self._secret), *self._given, origin_of(self._url, self._secret))
         return _reconnect, arguments, {"outage_timeout_s": self.outage_timeout_s}
 
     def __repr__(self) -> str:

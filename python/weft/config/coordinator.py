@@ -81,9 +81,9 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
 class CoordinatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of a coordinator.
 
-    If `tokens` is empty, requests need no token: only this machine can reach the coordinator, and no token is
-    configured. `tokens` come from the environment and the secret. Those in `token_file` are added, and may change while
-    the coordinator runs. `term_lease_ms` is None if it is not set.
+    `tokens` come from the environment and the secret. Those in `token_file` are added, and may change while the
+    coordinator runs. It `trusts_own_user` and root without a token if only this machine can reach it, and no token is
+    configured. `term_lease_ms` is None if it is not set.
 
     `is_secret_kept` means that the secret is in a file in the data directory, and not in WEFT_SECRET. If the directory
     is lost, the secret is lost too.
@@ -99,6 +99,7 @@ class CoordinatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     tokens: tuple[str, ...]
     token_file: Path | None
     profile: Profile
+    trusts_own_user: bool = False
     is_secret_kept: bool = False
     journal_wait_s: int = 0
     is_journal_given: bool = False
@@ -154,7 +155,8 @@ def read_coordinator_settings(
         advertise=_advertised(env, advertise),
         term_lease_ms=_given(env, "WEFT_TERM_LEASE_MS"),
         keyring=keyring,
-        tokens=(*tokens, http_token(keyring.current)) if wanted else (),
+        tokens=(*tokens, http_token(keyring.current)),
+        trusts_own_user=not wanted,
         token_file=token_file,
         profile=profile,
         is_secret_kept=not is_secret_given(env),

@@ -14,3 +14,8 @@ def last_used_shared_journal(directory: Path) -> bool:
     if (directory / CHAIN_FILE).exists():
         return False  # The chain has taken over that log.
     return bool(tails) and max(tails, key=lambda path: path.stat().st_mtime_ns).name != _OWN_TAIL
+
+
+def has_used_journal(directory: Path) -> bool:
+    """Whether a coordinator has opened a journal of any kind from this directory."""
+    return any(any(directory.glob(pattern)) for pattern in ("journal.sqlite*", *_SHARED_TAILS, CHAIN_FILE))

@@ -16,7 +16,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
 
 
 class WitnessSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of a witness. Without tokens, any program on this machine may use it."""
+    """The settings of a witness. Without tokens, only its own user and root may use it."""
 
     host: str
     port: int

@@ -32,7 +32,7 @@ from weft.config import (
     CelestiaSettings,
     CoordinatorSettings,
     check_tokens,
-    is_encrypted,
+    is_loopback,
     join_address,
     own_names,
     read_authorities,
@@ -52,6 +52,7 @@ from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import FOLDER, FileVault, MemoryVault
 from weft.coordinator.encryption import EncryptionNotice
+from weft.coordinator.exposure import check_new_credentials, set_up_encryption
 from weft.coordinator.journal_wait import await_journal
 from weft.coordinator.keyring_task import KeyringTask
 from weft.coordinator.limits import Limits, limits_of
@@ -74,9 +75,11 @@ from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.journal_address import JournalKind
 from weft.receipts import SigningKey
 from weft.receipts.publisher_key import PublisherKey
+from weft.runtime.command_line import mask_argument
 from weft.runtime.http import HttpxHttp
 from weft.runtime.native_core import describe_missing_core, has_core
 from weft.runtime.output import ignore_output_errors
+from weft.runtime.private_process import create_only_private_files, forbid_core_dumps, make_private
 from weft.runtime.restarting import start_background
 from weft.runtime.system_clock import SystemClock, SystemRandom
 from weft.serve.server import HttpServer, bind
@@ -99,6 +102,8 @@ generation, and a coordinator of thousands of nodes spends much of its time in f
 def main(arguments: list[str] | None = None) -> int:
     """Run a coordinator; returns the process's exit status."""
     flags = _parser().parse_args(arguments)
+    if flags.journal is not None and "://" in flags.journal:
+        mask_argument(flags.journal)
     clock = SystemClock()
     log = Log(sys.stderr, clock.now_ms, process="coordinator", pid=os.getpid())
     logging.basicConfig(handlers=[LogBridge(log)], level=logging.WARNING)
@@ -110,6 +115,7 @@ def main(arguments: list[str] | None = None) -> int:
             given = membership.complete(given, os.environ)
         settings = read_coordinator_settings(os.environ, data_dir=flags.data_dir, **given)
         limits = limits_of(settings)
+        _close_stored_data(settings.data_dir)
         if flags.join_chain and membership is not None:
             with ProcessLock.take(settings.data_dir / SHARED_LOCK):
                 adopt_chain(membership.chain, settings.data_dir, PublisherKey(settings.keyring))
@@ -118,6 +124,7 @@ def main(arguments: list[str] | None = None) -> int:
             founding = found_chain(flags.found_chain, flags.member, settings, os.environ, clock, SystemRandom(), log)
             sys.stdout.write(asyncio.run(founding) + "\n")
             return 0
+        set_up_encryption(os.environ, settings)
         offline = OfflineLedger(
             settings, _snapshots(settings, PublisherKey(settings.keyring)), os.environ, clock, SystemRandom(), log
         )
@@ -151,7 +158,7 @@ async def _serve(
     clock: SystemClock,
     log: Log,
 ) -> None:
-    _check_core(settings, log)
+    _check_core(log)
     configured = read_layer_settings(os.environ)
     for variable, reason in unused_settings(os.environ).items():
         log.warning("a setting has no effect", variable=variable, reason=reason)
@@ -187,6 +194,8 @@ async def _serve(
             )
     coordinator = _assemble(settings, limits, opened, layers, keys, machine_key, listener.getsockname()[1], clock, log)
     try:
+        if membership is None and not is_loopback(settings.host) and await opened.journal.tail() == 0:
+            check_new_credentials(settings.secret, settings.tokens)
         await check_layers(layers)
         await coordinator.start()
     except BaseException:
@@ -211,14 +220,19 @@ async def _serve(
         log.info("stopped")
 
 
-def _check_core(settings: CoordinatorSettings, log: Log) -> None:
+def _close_stored_data(directory: Path) -> None:
+    """Earlier releases have left these readable if the directory is."""
+    for pattern in ("*.sqlite*", SNAPSHOTS, "celestia*", "chain*"):
+        for path in directory.glob(pattern):
+            make_private(path)
+
+
+def _check_core(log: Log) -> None:
     """Raise `Misconfigured` if a setting needs the Rust core, and that is not built."""
     if has_core():
         return
     if read_committee_settings(os.environ).peers:
         raise Misconfigured(describe_missing_core("signing receipts (WEFT_PEERS)"), variable="WEFT_PEERS")
-    if is_encrypted(os.environ, settings.secret, settings.data_dir):
-        raise Misconfigured(describe_missing_core("an encrypted cluster"), variable="WEFT_ENCRYPTION")
     log.info("the Rust core is not built, so HTTPS and signed receipts are unavailable; `make build` builds it")
 
 
@@ -275,6 +289,7 @@ def _assemble(
         machine_key=None if machine_key is None else machine_key.public.hex(),
         name=f"{socket.gethostname()}:{os.getpid()}",
         tokens=settings.tokens,
+        trusts_own_user=settings.trusts_own_user,
         home=not profile.cloud,
         cluster_name=profile.cluster_name,
         loopback_exempt=profile.loopback_exempt,
@@ -306,7 +321,7 @@ async def _answer_requests(
         sys.stdout.flush()
 
     server = HttpServer(coordinator.app, announce, coordinator.drain)
-    follow_keys(coordinator.keys, server, coordinator.gate, needs_token=bool(settings.tokens))
+    follow_keys(coordinator.keys, server, coordinator.gate)
     notice = EncryptionNotice(server, os.environ, settings, log)
     following = [start_background("watching the encryption setting", notice.watch)]
     if settings.journal.is_shared or coordinator.member is not None:
@@ -446,4 +461,6 @@ if __name__ == "__main__":
     gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
     gc.enable()
     ignore_output_errors()
+    forbid_core_dumps()
+    create_only_private_files()
     sys.exit(main())

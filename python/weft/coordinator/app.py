@@ -111,6 +111,7 @@ class Coordinator:
         secret: bytes | ClusterKeys,
         name: str,
         tokens: tuple[str, ...] = (),
+        trusts_own_user: bool = False,
         home: bool = True,
         cluster_name: str = CLUSTER_NAME,
         loopback_exempt: bool = False,
@@ -146,8 +147,7 @@ class Coordinator:
         self._clock, self._random, self._log = clock, random, log
         self._name, self._limits, self._chain = name, limits, chain
         self._ids = RequestIds(random.draw(16))
-        # Metrics need no token in the cloud profile, as in the node API.
-        self.gate = Gate(tokens, exempt=() if home else ("show_metrics",), loopback_exempt=loopback_exempt)
+        self.gate = Gate(tokens, trusts_own_user=trusts_own_user, loopback_exempt=loopback_exempt)
         self.metrics = Metrics()
         self._changes = Changes(clock)
         # Each piece uses those before it.
@@ -413,11 +413,6 @@ class Coordinator:
         state = self.writer.state
         self.keys.check(state)
         self.keys.follow(state)
-        if not self._journal.is_authenticated and self._chain is None:
-            self._log.warning(
-                "the journal is not authenticated, so anyone who can write to it controls the cluster; when all "
-                "coordinators are upgraded, run: weft ledger authenticate"
-            )
         self._beats.initialize()
         self.stall_detector.note()
         self.object_repair.initialize()

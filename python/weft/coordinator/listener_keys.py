@@ -8,14 +8,13 @@ from weft.serve import Gate
 from weft.serve.server import HttpServer
 
 
-def follow_keys(keys: ClusterKeys, server: HttpServer, gate: Gate, *, needs_token: bool) -> None:
+def follow_keys(keys: ClusterKeys, server: HttpServer, gate: Gate) -> None:
     """Apply the keyring now and after each change."""
 
     def apply(keyring: Keyring) -> None:
         server.tls = server_context(keyring.presented)
-        if needs_token:
-            gate.rotate(map(http_token, keyring.accepted), map(http_token, {*keyring.secrets} - {*keyring.accepted}))
-            if keyring.phase is Phase.RETIRE:
-                server.disconnect_unless(gate.knows)
+        gate.rotate(map(http_token, keyring.accepted), map(http_token, {*keyring.secrets} - {*keyring.accepted}))
+        if keyring.phase is Phase.RETIRE:
+            server.disconnect_unless(gate.knows)
 
     keys.listen(apply)

@@ -4,9 +4,8 @@ Each batch ends with an HMAC under a key from the cluster's secret. It covers th
 vouches for all batches before it. That is how the unsigned batches of earlier versions are verified, and those under
 secrets that this machine never had. Once a batch is valid under one secret, earlier secrets count no longer.
 
-A log without any valid batch is not authenticated yet. If it is unsigned, it stays so until an operator says that no
-earlier version will read it again (`weft ledger authenticate`). If it is signed with another secret, a shared journal
-is refused, and an exclusive one is taken as it is and signed from its next batch on.
+A log without any valid batch is not authenticated yet. It is taken as it is, and signed from its next batch on. Only a
+shared journal that is signed with another secret is refused.
 
 Nothing here notices a log that was cut short, or replaced as a whole by an unsigned one. `weft.journal.acknowledged`
 and the layers do.
@@ -22,7 +21,7 @@ from msgspec.structs import replace
 
 from weft.core.state import State
 from weft.journal.interface import Journal, ProbedJournal
-from weft.model.batch import AUTHENTICATED_FORMAT, Batch, SealedBatch, seal
+from weft.model.batch import AUTHENTICATED_FORMAT, Batch, SealedBatch
 from weft.model.digest_encoding import DIGEST_BYTES, Digest, canonical_bytes, log_digest
 from weft.model.errors import JournalDamaged, Misconfigured, WeftError
 from weft.model.ids import Position
@@ -41,7 +40,6 @@ class AuthenticatedJournal:
         self._journal, self._keyring, self._is_shared = journal, keyring, is_shared
         self._serial: int | None = None
         """The serial number of the newest secret that has signed this log; None if none of this keyring's has."""
-        self._must_sign = False
         self._vouched_from, self._vouched = 0, bytearray()
         """The digests of consecutive batches that a later one vouches for, and the position of the first."""
 
@@ -60,14 +58,8 @@ class AuthenticatedJournal:
             self._serial = min(state.key_serial, serial_of(self._keyring().newest))
         self._vouched_from, self._vouched = state.marks.position, bytearray(state.marks.log_digest)
 
-    def begin_signing(self) -> None:
-        """Sign the next batch even in a log that is unsigned. Earlier versions cannot read it afterwards."""
-        self._must_sign = True
-
     def seal(self, batch: Batch) -> SealedBatch:
         """Encode and sign the next batch."""
-        if self._serial is None and not self._must_sign and batch.position > 1:
-            return seal(batch)
         keyring = self._keyring()
         serial_min = max(serial_of(keyring.current), self._serial or 0)
         secret = next((one for one in keyring.secrets if serial_of(one) >= serial_min), keyring.newest)
@@ -90,7 +82,6 @@ class AuthenticatedJournal:
         run = await self._journal.read(after, count_max)
         count = 0
         for index, sealed in enumerate(run):
-            self._must_sign |= not self._is_shared and sealed.batch.format == AUTHENTICATED_FORMAT
             if self._is_trusted(sealed) or (count == index and self._precedes_authentication(sealed)):
                 count = index + 1
         if count or not run:

@@ -16,8 +16,7 @@ new client. If a request is cancelled just when its answer arrives, the client c
 that keeps sending requests would never end; `await_answer` prevents this.
 
 Durability depends on the server. With `sync_interval: always` it syncs before it answers, otherwise up to two minutes
-later. Only its monitoring address reveals this setting, so if one is given, the journal refuses a server that may lose
-acknowledged writes.
+later. `weft.journal.nats_sync` refuses such a server.
 """
 
 import asyncio
@@ -60,14 +59,13 @@ from weft.journal.nats_streams import (
     why_full,
     why_unfit,
 )
+from weft.journal.nats_sync import check_sync
 from weft.model.batch import SealedBatch, unseal
 from weft.model.constants import CONNECT_MS_MAX, KIB, REQUEST_MS_MAX
 from weft.model.digest_encoding import NO_DIGEST, Digest
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalPlace
-from weft.model.url_redaction import redact
-from weft.runtime.httpx_import import httpx
 
 MESSAGE_SPARE_BYTES: Final = 4 * KIB
 """Room for a message's headers, which count towards the largest message of a NATS server."""
@@ -128,7 +126,7 @@ class NatsJournal:
         journal = cls(place, connection)
         try:
             # After connecting, because a server that is still starting is waited for there.
-            await _check_sync(place)
+            await check_sync(place)
             for wanted in wanted_streams(journal._names, place.replicas):
                 await journal._ensure_stream(wanted)
         except BaseException:
@@ -472,26 +470,6 @@ class NatsJournal:
     def _failed(self, what: str, error: Exception) -> JournalFailed:
         reason = self._connection.refusal or _reason(error)
         return JournalFailed(f"cannot {what} {self.path}: {reason}", path=self.path)
-
-
-async def _check_sync(place: JournalPlace) -> None:
-    """Refuse a server that answers before it has synced, if a monitoring address is given."""
-    if not place.monitor:
-        return
-    try:
-        async with httpx.AsyncClient(trust_env=False, timeout=CONNECT_MS_MAX / 1_000) as http:
-            shown = (await http.get(f"{place.monitor}/varz")).json()
-        always = shown["jetstream"]["config"].get("sync_always", False)
-    except (httpx.HTTPError, httpx.InvalidURL, ValueError, KeyError, TypeError, AttributeError) as error:
-        raise JournalFailed(
-            redact(f"cannot read JetStream's settings at {place.monitor}/varz: {_reason(error)}"), path=place.shown
-        ) from error
-    if always is not True:
-        raise Misconfigured(
-            f"the NATS server at {place.shown} acknowledges writes before fsync, so a power cut loses acknowledged "
-            "writes; set `sync_interval: always` in its jetstream block",
-            variable="WEFT_JOURNAL",
-        )
 
 
 def _digest_of(headers: dict[str, str], position: int, path: str) -> bytes:

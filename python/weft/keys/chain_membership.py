@@ -49,6 +49,6 @@ def enter_chain(chain: Chain, env: Mapping[str, str], directory: Path) -> ChainM
             "cluster with `weft down --forget`",
             variable="WEFT_SECRET",
         )
-    if chain.is_encrypted and stored_chain(directory) is None:
-        config.store_encryption(directory, secret, is_on=True)
+    if stored_chain(directory) is None and (chain.is_encrypted or not config.is_encrypted({}, secret, directory)):
+        config.store_encryption(directory, secret, is_on=chain.is_encrypted)
     return member

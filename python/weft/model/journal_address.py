@@ -30,14 +30,14 @@ class JournalPlace(msgspec.Struct, frozen=True, kw_only=True):
     """An engine, and where in it the journal is.
 
     `servers` are addresses for the engine's client and may contain a password. Messages show only `shown`. `name` is
-    the stream or the schema. `monitor` is a NATS server's monitoring address, where its sync setting is read.
+    the stream or the schema. `monitors` are the addresses at which NATS servers show their sync setting.
     """
 
     kind: JournalKind
     servers: tuple[str, ...] = ()
     name: str = "weft"
     replicas: int = 1
-    monitor: str = ""
+    monitors: tuple[str, ...] = ()
     shown: str = ""
 
     @property
@@ -50,7 +50,7 @@ def parse_journal(text: str, variable: str) -> JournalPlace:
     """Parse the location of a journal.
 
         memory · sqlite
-        nats://[user:password@]host:port[,host:port…][/name][?replicas=3&monitor=host:8222]
+        nats://[user:password@]host:port[,host:port…][/name]?monitor=host:8222[,host:8222…][&replicas=3]
         postgres://[user[:password]@]host[:port][,host:port…]/database[?schema=name&…]
 
     In a user or a password / ? # @ and % are written as %2F %3F %23 %40 and %25. Raises `Misconfigured` naming the
@@ -81,17 +81,26 @@ def _parse_nats(parts: SplitResult, variable: str) -> JournalPlace:
     addresses = [host.strip() for host in hosts.split(",")]
     if not all(addresses):
         raise Misconfigured(f"{variable} names no server after {parts.scheme}://", variable=variable)
-    query = _read_query(parts, ("replicas", "monitor"), variable)
+    query = _read_query(parts, ("replicas", "monitor", "sync"), variable)
     replicas = query.get("replicas", "1")
     if replicas not in ("1", "3", "5"):
         raise Misconfigured(f"{variable}: replicas must be 1, 3 or 5, not {replicas!r}", variable=variable)
-    monitor = query.get("monitor", "")
+    if query.get("sync", "unchecked") != "unchecked":
+        raise Misconfigured(f"{variable}: sync can only be `unchecked`", variable=variable)
+    monitors = [one.strip() for one in query.get("monitor", "").split(",") if one.strip()]
+    if not monitors and "sync" not in query:
+        raise Misconfigured(
+            f"{variable}: by default, NATS acknowledges a write two minutes before it syncs it; set `sync_interval: "
+            "always` and `http_port: 8222` on the servers, and add `monitor=HOST:8222,...` to this URL's query, so "
+            "that Weft can check that. If the servers have no monitoring port, add `sync=unchecked`",
+            variable=variable,
+        )
     return JournalPlace(
         kind=JournalKind.NATS,
         servers=tuple(f"{parts.scheme}://{login}{at}{address}" for address in addresses),
         name=_read_name(parts.path.strip("/") or "weft", variable),
         replicas=int(replicas),
-        monitor=monitor if "://" in monitor or not monitor else f"http://{monitor}",
+        monitors=tuple(one if "://" in one else f"http://{one}" for one in monitors),
         shown=f"{parts.scheme}://{','.join(addresses)}",
     )
 

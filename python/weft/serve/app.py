@@ -29,8 +29,8 @@ from weft.model.errors import (
     WeftError,
 )
 from weft.model.ids import RequestId, parse_request_id
-from weft.serve.asgi import ASGIApp, Receive, Scope, Send
-from weft.serve.auth import Gate, fingerprint
+from weft.serve.asgi import IS_OWN_USER, ASGIApp, Receive, Scope, Send
+from weft.serve.auth import LOCALHOST, Gate, fingerprint
 from weft.serve.connection import WATCH_SEND_MS_MAX
 from weft.serve.cross_origin import CrossOriginGuard
 from weft.serve.docs import PAGE
@@ -195,11 +195,14 @@ class _Application:
 
     def _check_caller(self, scope: Scope, authorization: bytes | None, bound: Bound) -> str:
         """The caller's name for the log. Raises `Unauthorized` without a valid token, and `CrossOrigin`."""
-        client, operation = scope.get("client"), bound.route.operation
+        client = scope.get("client")
         identity = self._gate.check(
-            authorization, operation, client[0] if client else None, only_reads=bound.route.is_read_only
+            authorization,
+            client[0] if client else None,
+            only_reads=bound.route.is_read_only,
+            is_own_user=scope.get("state", {}).get(IS_OWN_USER),
         )
-        if not bound.is_closed and not self._gate.has_token(identity, operation):
+        if not bound.is_closed and identity == LOCALHOST:
             self._cross_origin.check(scope["method"], scope["headers"])
         return identity
 

@@ -10,3 +10,6 @@ Message: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
 Send: TypeAlias = Callable[[Message], Awaitable[None]]
 ASGIApp: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
+
+IS_OWN_USER = "weft.is_own_user"
+"""In a scope's state, a function that tells whether the client is the server's user or root, on the same machine."""

@@ -1,4 +1,4 @@
-"""Authenticates requests by bearer token. Without tokens every request is accepted, if only this machine can send any.
+"""Authenticates requests by bearer token, or by their local user if only this machine can send any.
 
 Every check compares all tokens in constant time, so the duration shows neither how much of a token was right nor which
 one matched. Most callers write the header in the usual form, so the whole header is compared with that form first;
@@ -11,7 +11,7 @@ has a read-only token that is derived from it.
 
 import hashlib
 import hmac
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from weft.config import is_loopback
@@ -32,26 +32,23 @@ _VISIBLE: Final = bytes(range(0x21, 0x7F))
 
 
 class Gate:
-    """Accepts a request or raises `Unauthorized`. Without tokens it accepts all requests.
+    """Accepts a request or raises `Unauthorized`.
 
-    `exempt` operations need no token. With `loopback_exempt`, requests from this machine need none either.
+    With `trusts_own_user`, this process's user and root need no token. With `loopback_exempt`, no user of this machine
+    does. A gate with neither tokens nor `trusts_own_user` is for an app without a socket, and accepts all requests.
     """
 
     def __init__(
-        self, tokens: Iterable[str] = (), *, exempt: Collection[str] = (), loopback_exempt: bool = False
+        self, tokens: Iterable[str] = (), *, trusts_own_user: bool = False, loopback_exempt: bool = False
     ) -> None:
         self._digests: list[bytes] = []
         self._spelt: list[tuple[bytes, str]] = []
         self._read_only: list[bytes] = []
         self._derived: tuple[str, ...] = ()
         self._retired = frozenset[str]()
-        self._exempt = frozenset(exempt)
+        self._trusts_own_user = trusts_own_user
         self._loopback_exempt = loopback_exempt
         self.accept(tokens)
-
-    def has_token(self, caller: str, operation: str) -> bool:
-        """Whether a caller that `check` accepted showed a token, or the operation is open to callers without one."""
-        return caller != LOCALHOST or operation in self._exempt
 
     def rotate(self, derived: Iterable[str], retired: Iterable[str]) -> None:
         """Accept the tokens of the valid secrets too, and refuse those of retired ones even if they are configured."""
@@ -74,29 +71,32 @@ class Gate:
     def check(
         self,
         authorization: bytes | None,
-        operation: str = "",
         client_host: str | None = None,
         *,
         only_reads: bool = False,
+        is_own_user: Callable[[], bool] | None = None,
     ) -> str:
         """Check the Authorization header of a request; returns the caller's name for the log."""
-        if not self._digests or operation in self._exempt:
+        if not self._digests and not self._trusts_own_user:
             return LOCALHOST
         if self._loopback_exempt and client_host is not None and is_loopback(client_host):
             return LOCALHOST
         if (caller := self._recognise(authorization)) is not None:
             return caller
         token = _token_of(authorization)
-        if token is None:
-            raise MissingToken(
-                "this coordinator requires a token: send Authorization: Bearer TOKEN; see WEFT_TOKENS",
-                number=MISSING_TOKEN_NUMBER,
-            )
-        digest = hashlib.sha256(token).digest()
+        digest = hashlib.sha256(token or b"").digest()
         if _is_among(digest, self._digests) or (only_reads and _is_among(digest, self._read_only)):
             return _fingerprint(digest)
         if _is_among(digest, self._read_only):
             raise ReadOnlyToken("this token is read-only; `weft secret token` prints one with full access")
+        if self._trusts_own_user and is_own_user is not None and is_own_user():
+            return LOCALHOST
+        if token is None:
+            whom = " from all but its own user" if self._trusts_own_user else ""
+            raise MissingToken(
+                f"this coordinator requires a token{whom}: send Authorization: Bearer TOKEN; see WEFT_TOKENS",
+                number=MISSING_TOKEN_NUMBER,
+            )
         raise BadToken(
             "invalid token; if it is derived from WEFT_SECRET, both machines must have the same secret, quotes "
             "included. After a rotation, give this machine the new one with `weft secret set`",

@@ -24,6 +24,8 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from weft.api.errors import Family, envelope, status_of
 from weft.model.constants import KIB, REQUEST_MS_MAX
 from weft.model.errors import HeadTooLarge, TimedOut, Unavailable, WeftError
+from weft.serve.asgi import IS_OWN_USER
+from weft.serve.local_user import is_own_user
 from weft.serve.tls_layer import HANDSHAKE_RECORD, TlsLayer
 
 HEAD_BYTES_MAX: Final = 64 * KIB
@@ -86,6 +88,7 @@ class Connection(HttpToolsProtocol):
         """Bytes received after a refusal; negative before one."""
         self._deadline: asyncio.TimerHandle | None = None
         self._unsent: tuple[asyncio.TimerHandle, int] | None = None
+        self._is_own_user = False
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Wait for a request. If there are too many connections, close an idle one, or refuse this one."""
@@ -139,6 +142,7 @@ class Connection(HttpToolsProtocol):
         """Begin a request. Its first data is counted in `on_headers_complete`."""
         self._is_in_head, self._unparsed_bytes = True, 0
         super().on_message_begin()
+        self.scope["state"][IS_OWN_USER] = self._check_user
 
     def on_headers_complete(self) -> None:
         """Check the size of the complete head, and start the request."""
@@ -208,6 +212,12 @@ class Connection(HttpToolsProtocol):
     def _is_idle(self) -> bool:
         """Whether no request is running."""
         return self.cycle is None or self.cycle.response_complete
+
+    def _check_user(self) -> bool:
+        """Whether the client is this process's user or root. The scope's address may come from a header instead."""
+        if not self._is_own_user and self.client is not None and self.server is not None:
+            self._is_own_user = is_own_user(self.client, (self.server[0], self.server[1] or 0))
+        return self._is_own_user
 
     def _parse(self, data: bytes) -> None:
         while data:

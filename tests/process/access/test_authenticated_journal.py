@@ -1,4 +1,4 @@
-"""A journal of an earlier version is authenticated on request. A shared one then has one secret."""
+"""A journal of an earlier version is signed from its first write on. A shared one then has one secret."""
 
 import asyncio
 from collections.abc import Sequence
@@ -19,7 +19,7 @@ from weft.runtime.closing import closing
 pytestmark = pytest.mark.process
 
 
-def test_released_postgres_journal_is_authenticated_on_request(site, postgres_server):
+def test_released_postgres_journal_is_signed(site, postgres_server):
     async def formats(released=()):
         async with closing(await open_shared_journal(postgres_server.place("released"))) as journal:
             await append_all(journal, released)
@@ -32,12 +32,10 @@ def test_released_postgres_journal_is_authenticated_on_request(site, postgres_se
             return False
         return True
 
-    asyncio.run(formats(core_with_nodes("1").log))
+    assert set(unsigned := asyncio.run(formats(core_with_nodes("1").log))) == {1}
     site.settings |= {"WEFT_JOURNAL": f"{postgres_server.url}?schema=released", "WEFT_TERM_LEASE_MS": "1000"}
     site.coordinate()
-    assert any("the journal is not authenticated" in line for line in site.coordinator.lines)
     wait_until(lambda: writes("before"))
-    assert set(unsigned := asyncio.run(formats())) == {1}
     site.weft("ada", "ledger authenticate")
     wait_until(lambda: writes("later"))
     assert set(asyncio.run(formats())[len(unsigned) :]) == {2}
@@ -51,24 +49,16 @@ def test_released_postgres_journal_is_authenticated_on_request(site, postgres_se
     assert names(site, site.old) == ["1", "before", "last", "later"]
 
 
-def test_released_sqlite_journal_is_authenticated_on_request(site: Site) -> None:
+def test_released_sqlite_journal_is_signed(site: Site) -> None:
     async def formats(released: Sequence[SealedBatch] = ()) -> list[int]:
         async with closing(SqliteJournal(site.directory("ada"))) as journal:
             await append_all(journal, released)
             return [sealed.batch.format for sealed in await journal.read(Position(0), 100)]
 
-    asyncio.run(formats(core_with_nodes("1").log))
-    (site.directory("ada") / "postgres-weft.tail").touch()
-    site.coordinate()
-    for warning in ("the journal is not authenticated", "last ran on PostgreSQL or NATS"):
-        assert any(warning in line for line in site.coordinator.lines)
-    add(site, site.old, "before")
-    site.weft("ada", "ledger authenticate", status=2)
-    site.coordinator.kill()
-    assert set(unsigned := asyncio.run(formats())) == {1}
-    site.weft("ada", "ledger authenticate")
+    assert set(unsigned := asyncio.run(formats(core_with_nodes("1").log))) == {1}
     site.coordinate()
     add(site, site.old, "later")
-    assert names(site, site.old) == ["1", "before", "later"]
+    assert names(site, site.old) == ["1", "later"]
+    site.weft("ada", "ledger authenticate", status=2)
     site.coordinator.kill()
     assert set(asyncio.run(formats())[len(unsigned) :]) == {2}

@@ -115,7 +115,7 @@ def test_layers_of_a_journal_in_memory_verify(site):
 def test_shared_journal_is_rebuilt_for_all_its_coordinators(site, nats_server):
     new = back_up_and_rotate(site)
     site.coordinator.kill()
-    site.settings |= {"WEFT_JOURNAL": f"{nats_server.url}/rebuilt", "WEFT_SECRET": new}
+    site.settings |= {"WEFT_JOURNAL": nats_server.journal("rebuilt"), "WEFT_SECRET": new}
     site.weft("bob", "ledger rebuild --from layers")
     site.coordinate("cyd")
     assert names(site, new) == ["before", "later"]
@@ -134,7 +134,7 @@ def test_backup_from_before_is_restored_with_the_new_secret(site):
 def test_committee_keeps_its_key_and_a_coordinator_that_was_down_stays_out(site, nats_server):
     urls = [f"http://127.0.0.1:{site.crew.ports.first + number}" for number in range(4)]
     machines = ["ada", "bob", "cyd", "dee"]
-    site.settings |= {"WEFT_JOURNAL": f"{nats_server.url}/rotated"}
+    site.settings |= {"WEFT_JOURNAL": nats_server.journal("rotated")}
 
     def settings(number):
         return {"number": number, "WEFT_PEERS": ",".join(url for url in urls if url != urls[number])}

@@ -184,7 +184,7 @@ def test_wrong_founding_is_refused(tmp_path):
         ({"PATH": str(tmp_path)}, (), "reports version '1.0.1'"),
         ({"WEFT_DATA_DIR": str(tmp_path / "e")}, (), "this machine is not a member"),
         ({"WEFT_CHAIN": str(tmp_path / "cut")}, (), "is not a chain file"),
-        ({"WEFT_JOURNAL": "nats://db"}, (), "unset WEFT_JOURNAL"),
+        ({"WEFT_JOURNAL": "nats://db?sync=unchecked"}, (), "unset WEFT_JOURNAL"),
         ({"WEFT_ACK": "available"}, (), "unset WEFT_ACK"),
         ({}, ("--begin-log",), "its journal is only a cache"),
     ):

@@ -53,7 +53,7 @@ def start(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[..., Candi
     """Starts coordinators, each with a directory of its own, on one journal."""
     server: NatsServer | PostgresServer = request.getfixturevalue(f"{request.param}_server")
     name = next(_names)
-    journal = f"{server.url}/{name}" if request.param == "nats" else f"{server.url}?schema={name}"
+    journal = server.journal(name) if isinstance(server, NatsServer) else f"{server.url}?schema={name}"
     settings, numbers = {"WEFT_JOURNAL": journal, "WEFT_SECRET": secrets.token_hex(32)}, itertools.count()
 
     def begin(lease_ms: int = LEASE_MS) -> Candidate:

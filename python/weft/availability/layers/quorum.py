@@ -20,7 +20,7 @@ succeed. If it reported itself as slow, writes would never go to another layer.
 
 import asyncio
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -57,10 +57,11 @@ _TROUBLES_SHOWN_MAX: Final = 3
 
 
 class ValidatorAddress(NamedTuple):
-    """A validator's URL and its key; None to trust the first key it shows."""
+    """A validator's URL and its key; None to trust the first key it shows. `keep_key` stores the accepted key."""
 
     url: str
     public_key: PublicKey | None
+    keep_key: Callable[[PublicKey], None] | None = None
 
 
 def threshold_of(count: int, percent: int) -> int:
@@ -96,7 +97,8 @@ class QuorumLayer:
         timeout_ms: int,
     ) -> None:
         self._validators = [
-            Validator(http, address.url, address.public_key, cluster, token, self.name) for address in addresses
+            Validator(http, address.url, address.public_key, cluster, token, self.name, address.keep_key)
+            for address in addresses
         ]
         self.identity = f"{self.name}:{','.join(sorted(address.url for address in addresses))}"
         self._clock = clock

@@ -1,9 +1,10 @@
 """One validator of the quorum layer. Its answers count only with a valid signature.
 
 A validator is identified by its key. If the settings name a key, no other is accepted. Without one, the first key
-that the validator shows is trusted until this process ends.
+that the validator shows is trusted, and passed to `keep_key`.
 """
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from weft.api.witness import BlobList
@@ -34,8 +35,16 @@ class Validator:
     """A server of the quorum, and the key with which it signs what it stores."""
 
     def __init__(
-        self, http: Http, url: str, public_key: PublicKey | None, cluster: PublicKey, token: str | None, layer: str
+        self,
+        http: Http,
+        url: str,
+        public_key: PublicKey | None,
+        cluster: PublicKey,
+        token: str | None,
+        layer: str,
+        keep_key: Callable[[PublicKey], None] | None = None,
     ) -> None:
+        self._keep_key = keep_key
         self._server = BlobServer(http, url, token, layer)
         self._cluster = cluster
         self._layer = layer
@@ -77,11 +86,13 @@ class Validator:
         if shown is None or (self._public_key is not None and shown != self._public_key):
             known_by = self._public_key.hex() if self._public_key is not None else "any key"
             raise LayerFailed(
-                f"{self.url} presents {health.public_key or 'no key'}, but {known_by} is expected; see "
-                "QUORUM_VALIDATORS",
+                f"{self.url} presents {health.public_key or 'no key'}, but {known_by} is expected; if the server was "
+                "replaced, give its new key in QUORUM_VALIDATORS as URL#PUBLIC_KEY",
                 layer=self._layer,
                 url=self.url,
             )
+        if self._keep_key is not None:
+            self._keep_key(shown)
         self._public_key = shown
         return ValidatorStatus(shown, health.validator_id, health.height)
 

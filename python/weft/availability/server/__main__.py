@@ -24,6 +24,7 @@ from weft.availability.server.service import Witness
 from weft.config import WitnessSettings, join_address, own_names, read_witness_settings
 from weft.model.errors import Misconfigured, WeftError
 from weft.runtime.output import ignore_output_errors
+from weft.runtime.private_process import create_only_private_files
 from weft.runtime.system_clock import SystemClock, SystemRandom
 from weft.serve import Gate
 from weft.serve.server import HttpServer, bind
@@ -67,9 +68,8 @@ async def _serve(kind: str, settings: WitnessSettings, listener: socket.socket, 
     store = BlobStore(blobs)
     random = SystemRandom()
     key = open_key(settings.directory, random) if kind == "validator" else None
-    witness = Witness(
-        store, Gate(settings.tokens), random, log, key=key, name=settings.name, host_names=own_names(settings.host)
-    )
+    gate = Gate(settings.tokens, trusts_own_user=not settings.tokens)
+    witness = Witness(store, gate, random, log, key=key, name=settings.name, host_names=own_names(settings.host))
     url = f"http://{join_address(settings.host, listener.getsockname()[1])}"
     mark = f"#{key.public.hex()}" if key is not None else ""
 
@@ -103,4 +103,5 @@ if __name__ == "__main__":
     gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
     gc.enable()
     ignore_output_errors()
+    create_only_private_files()
     sys.exit(main())

@@ -1,45 +1,35 @@
 """Describes one `weft run`, for `weft top` and the dashboard."""
 
+import os
 import re
 import shlex
-from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from weft.cli.run.supervision.use import Use
 from weft.client import JOB_COMMAND_LENGTH_MAX, JobUse
-from weft.model.url_redaction import redact
 
-_SENSITIVE_NAME: Final = r"[\w.-]*(?:pass|passwd|password|secret|token|(?:api|access|secret|private)[_-]?key)"
-_SECRET_OPTION: Final = re.compile(rf"--?{_SENSITIVE_NAME}", re.IGNORECASE)
-_SECRET_VALUE: Final = re.compile(
-    rf"""(?<![\w.-])(?P<name>{_SENSITIVE_NAME}=|--?{_SENSITIVE_NAME}\s+)(?:"[^"]*"?|'[^']*'?|\S+)""", re.IGNORECASE
-)
-_MASK: Final = "xxxxx"
-"""Needs no shell quoting, unlike asterisks."""
-_ARGUMENT_LENGTH_MAX: Final = 4096
-"""Bounds the work of the patterns. It is far more than is shown, so that a long login is still recognized."""
-
-
-def _masked(command: Sequence[str]) -> Iterator[str]:
-    """The arguments without URL secrets and the values of options like `--password`, also inside `sh -c` scripts."""
-    for previous, argument in pairwise(command[: JOB_COMMAND_LENGTH_MAX + 1]):
-        name, equals, _ = (argument := argument[:_ARGUMENT_LENGTH_MAX]).partition("=")
-        if _SECRET_OPTION.fullmatch(previous[:_ARGUMENT_LENGTH_MAX]):
-            yield _MASK
-        elif equals and _SECRET_OPTION.fullmatch(f"-{name}"):
-            yield f"{name}={_MASK}"
-        else:
-            yield redact(_SECRET_VALUE.sub(rf"\g<name>{_MASK}", argument))
+_MODULE: Final = re.compile(r"[A-Za-z_][\w.]*")
 
 
 def command_line(command: Sequence[str]) -> str:
-    """The command as one printable line of bounded length, without the program's directory or obvious secrets."""
-    line = shlex.join([Path(command[0]).name, *_masked(command)])
-    # Arguments may hold newlines, escape sequences, and bytes that are not UTF-8.
+    """The program and its script as one printable line of bounded length. Any other argument may be a password."""
+    line = shlex.join([Path(command[0]).name, *_script(command)])
+    # Names may hold newlines, escape sequences, and bytes that are not UTF-8.
     line = "".join(one if one.isprintable() else " " for one in line[: JOB_COMMAND_LENGTH_MAX + 1])
     return line if len(line) <= JOB_COMMAND_LENGTH_MAX else f"{line[: JOB_COMMAND_LENGTH_MAX - 1]}…"
+
+
+def _script(command: Sequence[str]) -> Sequence[str]:
+    """The first argument that is no option, if it is a file or Python's module."""
+    for index, argument in enumerate(command[1:], 1):
+        if argument.startswith("-"):
+            continue
+        if command[index - 1] == "-m" and Path(command[0]).name.startswith("python") and _MODULE.fullmatch(argument):
+            return ["-m", argument]
+        return [Path(argument).name] if os.path.isfile(argument) else []  # noqa: PTH113 - false for a name that is too long.
+    return []
 
 
 def job_use(name: str, command: str, budget_bytes: int, use: Use, stalled: float) -> JobUse:

@@ -10,6 +10,7 @@ from typing import Final
 
 from weft.cli.failure import CommandFailed
 from weft.cli.up.lock import lock_pid, running_pid
+from weft.runtime.private_process import make_private
 
 DOWN_S: Final = 90.0
 """Longer than both processes may take to end without a line in the log. A node reports while it migrates."""
@@ -53,6 +54,8 @@ class RunningLog:
         self._path = directory / LOG_FILE
         self._handler = logging.handlers.RotatingFileHandler(self._path, maxBytes=_LOG_BYTES_MAX, backupCount=1)
         self._handler.terminator = ""
+        for path in directory.glob(f"{LOG_FILE}*"):
+            make_private(path)
 
     def write(self, chunk: bytes) -> None:
         """Append to the log, in a new file if logrotate(8) or a person has moved the old one."""

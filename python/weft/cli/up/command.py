@@ -55,6 +55,7 @@ from weft.model.keyring import serial_of
 from weft.runtime.command_line import mask_argument
 from weft.runtime.oom_score import HELPER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
+from weft.runtime.private_process import create_only_private_files, forbid_core_dumps
 from weft.runtime.restarting import start_background
 from weft.runtime.stop_signals import handle_stop_signals
 
@@ -331,6 +332,8 @@ def _stay(directory: Path, settings: config.MachineSettings, starter: _Starter) 
     """Run until a signal ends this process. A failed start is reported to the `weft up` that waits for it."""
     ignore_output_errors()
     offer_to_be_killed(HELPER_SCORE)
+    forbid_core_dumps()
+    create_only_private_files()
     try:
         if asyncio.run(_run(directory, settings, starter)):
             sys.exit(DATA_LOST_STATUS)

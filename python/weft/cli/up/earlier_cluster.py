@@ -37,6 +37,7 @@ _NAMES: Final = (
     "rebuilding",
     "secret",
     "snapshots",
+    "validators.json",
 )
 """How the names of a cluster's files begin. Others may be the user's own, if the directory is not Weft's alone."""
 _LOCKS: Final = ("journal.sqlite.lock", "coordinator.lock", "objects/*/lock")

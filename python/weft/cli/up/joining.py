@@ -144,7 +144,10 @@ def is_here(directory: Path, invited: config.Invitation) -> bool:
 def changes_settings(directory: Path, flags: Flags) -> bool:
     """Whether the flags ask for anything else than what this machine remembers."""
     before = config.read_machine(directory)
-    if before is None or (flags.no_encryption and (directory / config.ENCRYPTION_FILE).exists()):
+    if before is None:
+        return True
+    secret = config.find_secret(os.environ, directory)
+    if flags.no_encryption and secret is not None and config.is_encrypted({}, secret, directory):
         return True
     return _merge(before, flags, None) != before
 
@@ -230,7 +233,7 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
         if invited is not None and not config.is_secret_given(os.environ):
             config.keep_secret(directory, invited.secret)
         settings = _merge(before or config.MachineSettings(), flags, invited)
-        _choose_encryption(directory, flags, settings, is_first_start=before is None)
+        _choose_encryption(directory, flags, settings)
         config.store_machine(directory, settings)
         yield settings
     except BaseException:
@@ -259,25 +262,16 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
         click.echo("weft: this machine no longer runs a coordinator, because WEFT_JOURNAL is not set", err=True)
 
 
-def _choose_encryption(
-    directory: Path, flags: Flags, settings: config.MachineSettings, *, is_first_start: bool
-) -> None:
-    """Store whether the cluster is encrypted: a new one is, an existing one stays as it is, a joined one has said."""
+def _choose_encryption(directory: Path, flags: Flags, settings: config.MachineSettings) -> None:
+    """Store what --no-encryption or a joined cluster has said. Otherwise the coordinator chooses at its start."""
     if settings.coordinator is not None:
         if flags.no_encryption:
             raise click.UsageError(_NOT_HERE)
         if (secret := config.find_secret(os.environ, directory)) is not None and requires_encryption(secret):
             config.store_encryption(directory, secret, is_on=True)
     elif flags.no_encryption:
-        (directory / config.ENCRYPTION_FILE).unlink(missing_ok=True)
-    elif is_first_start and _begins_log(directory) and config.given_encryption(os.environ) is not False:
         secret = config.find_secret(os.environ, directory) or config.create_secret(directory)
-        config.store_encryption(directory, secret, is_on=True)
-
-
-def _begins_log(directory: Path) -> bool:
-    """Whether the coordinator has no log yet. One in a database may be that of a running cluster."""
-    return not (_has_used_secret(directory) or _shares_journal() or is_member(os.environ, directory))
+        config.store_encryption(directory, secret, is_on=False)
 
 
 def _has_used_secret(directory: Path) -> bool:

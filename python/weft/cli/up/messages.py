@@ -1,6 +1,7 @@
 """Tells the person who typed `weft up` what is there now, and what to do next, here and on other machines."""
 
 import os
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -25,6 +26,7 @@ _TRIED_S = 5.0
 """By then other nodes have tried this machine's port: connecting has a deadline of two seconds."""
 _TRY_S = 0.1
 _STALE_S = 1.5
+_ASK_TO_JOIN = "`weft join` prints the command for the other machines, which contains the cluster's secret."
 _OTHER_NETWORKS = "This machine also has {}. To use such a network, run `weft down`, then `weft up --host ADDRESS`."
 
 
@@ -86,7 +88,9 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
         )
         return
     _warn_if_unreachable(directory, settings.url, name)
-    for line in ["", *invitation_lines(directory, settings), ""]:
+    # A batch job's log or a service's journal is not for the secret.
+    invitation = invitation_lines(directory, settings) if sys.stdout.isatty() else [_ASK_TO_JOIN]
+    for line in ["", *invitation, ""]:
         click.echo(line)
     click.echo("`weft status` shows the cluster, and `weft down` stops Weft on this machine.")
 

@@ -104,7 +104,8 @@ class Metadata:
             if not self._ttl_s or began_s < self._bypasses_pool_until_s:
                 listing = Listing(self._fetch(kind, path))
             else:
-                key = digest(kind, 2, self._ttl_s, self._source.identify(path))
+                # The source has checked the permissions of one user.
+                key = digest(kind, 2, self._ttl_s, os.geteuid(), self._source.identify(path))
                 listing = Listing(self._store.record(key, lifetime_s, lambda: self._fetch(kind, path)))
         except _Linked as linked:
             listing = self._shared(kind, *linked.args)

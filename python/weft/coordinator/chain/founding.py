@@ -9,6 +9,7 @@ from weft import config
 from weft.config.chain import CHAIN_FILE, host_and_port, parse_member, stored_chain, write_chain
 from weft.config.used_journals import last_used_shared_journal
 from weft.coordinator.chain.directory import cache_of, member_key
+from weft.coordinator.exposure import check_new_credentials
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
 from weft.coordinator.writer.leader_election import TERM_PULSE_MS
 from weft.coordinator.writer.snapshots import Snapshots
@@ -55,6 +56,7 @@ async def found_chain(
         state, answered = await _read_log(settings, clock, random, log)
         is_new = state.ledger is None
         if is_new:
+            check_new_credentials(settings.secret)
             writer = Writer(MemoryJournal(), clock, random, frozenset, log, Metrics())
             await writer.open("founder")
             state = writer.state
@@ -68,8 +70,7 @@ async def found_chain(
             snapshot=snapshot_bytes(describe(state, answered)),
         )
         write_chain(path, chain)
-        if chain.is_encrypted:
-            config.store_encryption(directory, settings.secret, is_on=True)
+        config.store_encryption(directory, settings.secret, is_on=chain.is_encrypted)
         # From now on, this directory must not continue the log that the chain begins with.
         write_chain(directory / CHAIN_FILE, chain)
     begin = "a new cluster" if is_new else f"this machine's log at position {chain.position}"

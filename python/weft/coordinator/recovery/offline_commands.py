@@ -196,7 +196,6 @@ class OfflineLedger:
                 raise JournalFailed(f"{place.shown} holds no log; a new one is authenticated from its start")
             if not journal.is_authenticated:
                 ClusterKeys(self._settings.keyring).check(target.state)
-                journal.begin_signing()
                 await self._begin_term(journal, target, ())
                 if shared is not None:
                     # Running coordinators then elect a writer at once.

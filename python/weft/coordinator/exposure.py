@@ -1,0 +1,39 @@
+"""Refuses to serve other machines without encryption, or with credentials that they could guess."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from weft.config import CoordinatorSettings, is_encrypted, is_loopback
+from weft.config.encryption import choose_encryption, is_turned_off
+from weft.model.errors import Misconfigured
+from weft.runtime.native_core import describe_missing_core, has_core
+
+CREDENTIAL_LENGTH_MIN: Final = 16
+"""Anyone who can connect can test guesses of the secret offline. So many random characters have about 100 bits."""
+
+
+def set_up_encryption(env: Mapping[str, str], settings: CoordinatorSettings) -> None:
+    """Store whether the cluster is encrypted. Raises `Misconfigured` if that needs the Rust core, which is missing."""
+    secret, directory = settings.secret, settings.data_dir
+    if not has_core():
+        if is_encrypted(env, secret, directory):
+            raise Misconfigured(describe_missing_core("an encrypted cluster"), variable="WEFT_ENCRYPTION")
+        if not is_loopback(settings.host) and not is_turned_off(env, secret, directory):
+            raise Misconfigured(
+                describe_missing_core(f"encrypting the traffic to {settings.host}")
+                + ". Otherwise listen on 127.0.0.1, or set WEFT_ENCRYPTION=off",
+                variable="WEFT_ENCRYPTION",
+            )
+    choose_encryption(env, secret, directory, can_encrypt=has_core())
+
+
+def check_new_credentials(secret: bytes, tokens: tuple[str, ...] = ()) -> None:
+    """Raise `Misconfigured` if a new cluster that other machines reach would have a short secret or token."""
+    lengths = [("WEFT_SECRET", len(secret)), *(("WEFT_TOKENS", len(token)) for token in tokens)]
+    for variable, length in lengths:
+        if length < CREDENTIAL_LENGTH_MIN:
+            raise Misconfigured(
+                f"{variable} has fewer than {CREDENTIAL_LENGTH_MIN} characters, so others on the network could guess "
+                "it; generate one with `openssl rand -hex 32`",
+                variable=variable,
+            )

@@ -1,0 +1,42 @@
+"""Refuses NATS servers that acknowledge a write before it is on disk, as they do by default for two minutes.
+
+Only a server's monitoring address shows that setting.
+"""
+
+import asyncio
+
+import httpx
+
+from weft.model.constants import CONNECT_MS_MAX
+from weft.model.errors import JournalFailed, Misconfigured
+from weft.model.journal_address import JournalPlace
+from weft.model.url_redaction import redact
+
+
+async def check_sync(place: JournalPlace) -> None:
+    """Check the servers that are up. Raises `Misconfigured`, or `JournalFailed` if none is."""
+    if not place.monitors:
+        return
+    async with httpx.AsyncClient(trust_env=False, timeout=CONNECT_MS_MAX / 1_000) as http:
+        checks = (_check_server(http, monitor, place) for monitor in place.monitors)
+        errors = [error for error in await asyncio.gather(*checks, return_exceptions=True) if error is not None]
+    for error in errors:
+        if not isinstance(error, JournalFailed) or len(errors) == len(place.monitors):
+            raise error
+
+
+async def _check_server(http: httpx.AsyncClient, monitor: str, place: JournalPlace) -> None:
+    try:
+        shown = (await http.get(f"{monitor}/varz")).json()
+        always = shown["jetstream"]["config"].get("sync_always", False)
+    except (httpx.HTTPError, httpx.InvalidURL, ValueError, KeyError, TypeError, AttributeError) as error:
+        reason = str(error) or type(error).__name__
+        raise JournalFailed(
+            redact(f"cannot read JetStream's settings at {monitor}/varz: {reason}"), path=place.shown
+        ) from error
+    if always is not True:
+        raise Misconfigured(
+            f"the NATS server at {redact(monitor)} acknowledges writes before fsync, so a power cut loses acknowledged "
+            "writes; set `sync_interval: always` in its jetstream block",
+            variable="WEFT_JOURNAL",
+        )
