@@ -65,6 +65,11 @@ class Machine:
         assert done.returncode == 0, f"{self.name}: {' '.join(command)}: {done.stdout}{done.stderr}"
         return done.stdout
 
+    def begin_cluster(self, *flags: str) -> str:
+        """Run `weft up`, and return the output of `weft join`."""
+        self.run("weft", "up", *flags)
+        return self.run("weft", "join")
+
     def start(self, *command: str) -> "subprocess.Popen[str]":
         """Start a command whose output the caller reads itself. The caller must end it."""
         pipe = subprocess.PIPE

@@ -26,7 +26,7 @@ class Server(Service):
         self.running.add(self)
         self.url = self.start().split()[-1]
         self.client.base_url = httpx.URL(self.url)
-        self.port = int(self.url.rpartition(":")[2])
+        self.port = int(self.url.partition("#")[0].rpartition(":")[2])
 
     def get(self, path: str) -> Any:
         return self.client.get(path).json()

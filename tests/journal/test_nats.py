@@ -135,6 +135,17 @@ def test_server_without_immediate_sync_is_refused(tmp_path: Path) -> None:
         use(server.place("hasty"), lambda journal: journal.close())
 
 
+def test_every_server_that_is_up_must_sync(nats_server: NatsServer, tmp_path: Path) -> None:
+    place = nats_server.place("monitored")
+    with NatsServer(tmp_path, sync="2m") as hasty:
+        both = msgspec.structs.replace(place, monitors=(*place.monitors, *hasty.place("").monitors))
+        with pytest.raises(Misconfigured, match=f"{hasty.monitor_port} acknowledges writes before fsync"):
+            use(both, lambda journal: journal.close())
+    use(both, lambda journal: journal.close())
+    with pytest.raises(JournalFailed, match="cannot read JetStream's settings"):
+        use(msgspec.structs.replace(place, monitors=both.monitors[1:]), lambda journal: journal.close())
+
+
 def test_stream_that_expires_messages_is_refused(nats_server: NatsServer) -> None:
     async def make() -> None:
         journal = await NatsJournal.open(nats_server.place("other"))

@@ -11,7 +11,7 @@ import pytest
 
 from weft.coordinator.tls_context import server_context
 from weft.dataplane.encryption import coordinator_authority
-from weft.serve import connection, server
+from weft.serve import connection, held_bytes, server
 from weft.serve.connection import HEAD_BYTES_MAX
 from weft.serve.server import HttpServer, bind
 
@@ -246,3 +246,53 @@ async def test_broken_tls_handshake_is_closed(connect: Connect, monkeypatch: pyt
     client = await connect()
     client.send(sent)
     assert await client.is_closed()
+
+
+def unfinished(size_bytes: int) -> bytes:
+    return b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n%b" % (size_bytes + 1, bytes(size_bytes))
+
+
+@pytest.mark.parametrize(
+    "stall", [unfinished(600_000), b"GET /much HTTP/1.1\r\nhost: x\r\n\r\n"], ids=["body", "answer"]
+)
+async def test_stalled_client_makes_room_for_another(connect: Connect, monkeypatch: pytest.MonkeyPatch, stall) -> None:
+    held = asyncio.Event()
+    note = held_bytes.HeldBytes.set
+
+    def noting(self: Any, holder: Any, size_bytes: int) -> None:
+        note(self, holder, size_bytes)
+        if size_bytes >= 600_000:
+            held.set()
+
+    monkeypatch.setattr(held_bytes.HeldBytes, "set", noting)
+    monkeypatch.setattr(held_bytes, "HELD_BYTES_MAX", 1 << 20)
+    stalled, other = await connect(), await connect()
+    stalled.send(stall)
+    await held.wait()
+    other.send(unfinished(900_000))
+    if stall.startswith(b"POST"):
+        assert await stalled.is_closed()
+    other.send(b"x")
+    assert (await other.answer())[::2] == (200, b"900001")
+    assert await stalled.is_closed()
+    assert stalled.read_bytes < ANSWER_BYTES
+
+
+async def test_headers_and_pipelined_requests_are_limited_in_number(connect: Connect) -> None:
+    client = await connect()
+    client.send(head(0, headers=connection.HEADERS_MAX - 1) * connection.PIPELINED_MAX)
+    assert {(await client.answer())[0] for _ in range(connection.PIPELINED_MAX)} == {200}
+    client.send(head(0, headers=connection.HEADERS_MAX))
+    assert (await client.answer())[0] == 431
+    client = await connect()
+    client.send(WAIT * (connection.PIPELINED_MAX + 2))
+    assert await client.is_closed()
+
+
+@pytest.mark.usefixtures("eight_connections")
+async def test_unfinished_requests_keep_out_no_client(connect: Connect) -> None:
+    for _ in range(8):
+        (await connect()).send(unfinished(1))
+    late = await connect()
+    late.send(head(0))
+    assert (await late.answer())[0] == 200

@@ -31,7 +31,7 @@ from weft.agent.settings import NodeSettings, read_settings
 from weft.agent.sleep_watch import Logind
 from weft.agent.status_log import StatusLog
 from weft.client.announced_address import find_host
-from weft.client.open_files_limit import raise_open_files_limit
+from weft.client.open_files_limit import LENDER_FILES, raise_open_files_limit
 from weft.client.regions.holder_lock import all_abandoned
 from weft.client.security import configure_encryption, configure_tls
 from weft.coordinator_client.encryption import CoordinatorEncryption
@@ -94,7 +94,7 @@ def node(coordinator: str | None, replace: bool, remembered: bool, caps_socket: 
     """
     offer_to_be_killed(LENDER_SCORE)
     forbid_core_dumps()
-    raise_open_files_limit()
+    raise_open_files_limit(LENDER_FILES)
     gpus = GpuMeter()
     try:
         settings = read_settings(

@@ -194,7 +194,7 @@ RestartSec=5
 KillMode=mixed
 OOMPolicy=continue
 TimeoutStopSec={MIGRATION_S_MAX + DOWN_S:.0f}
-LimitNOFILE=65536
+LimitNOFILE=262144
 NoNewPrivileges=yes
 
 [Install]

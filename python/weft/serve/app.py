@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +16,7 @@ import msgspec
 from weft.api.errors import VERSION_HEADER, Family, envelope, status_of
 from weft.api.openapi import describe
 from weft.api.routes import PATH_HEADER, Route
-from weft.model.constants import REQUEST_MS_MAX
+from weft.model.constants import MIB, REQUEST_MS_MAX
 from weft.model.errors import (
     CrossOrigin,
     Internal,
@@ -29,11 +29,12 @@ from weft.model.errors import (
     WeftError,
 )
 from weft.model.ids import RequestId, parse_request_id
-from weft.serve.asgi import IS_OWN_USER, ASGIApp, Receive, Scope, Send
+from weft.serve.asgi import HEAD_BYTES, IS_OWN_USER, ASGIApp, Receive, Scope, Send
 from weft.serve.auth import LOCALHOST, Gate, fingerprint
 from weft.serve.connection import WATCH_SEND_MS_MAX
 from weft.serve.cross_origin import CrossOriginGuard
 from weft.serve.docs import PAGE
+from weft.serve.held_bytes import SMALL_BYTES_MAX
 from weft.serve.redaction import redact_json, redact_parts
 from weft.serve.request import (
     Call,
@@ -51,6 +52,8 @@ from weft.telemetry import Log, Metrics
 
 REQUESTS_MAX: Final = 4_096
 """Concurrent requests, not counting heartbeats, which wait most of the time and are always accepted."""
+REQUEST_BYTES_MAX: Final = 32 * MIB
+"""The heads and bodies of all concurrent requests, not counting small ones."""
 
 JSON: Final = b"application/json"
 _PATH_HEADER: Final = PATH_HEADER.encode()
@@ -115,7 +118,7 @@ class _Application:
         self._log = service.log
         self._version = service.version.encode()
         self._encode = msgspec.json.Encoder().encode
-        self._under_way_count = 0
+        self._under_way_count = self._under_way_bytes = 0
         self._requests = service.metrics.counter(
             "weft_http_requests_total", "Requests served, by operation and status.", ("operation", "status")
         )
@@ -145,12 +148,15 @@ class _Application:
                     await self._reach(at_least)
                 if route.query is not None:
                     call.query = decode_query(route.query, fields)
+            size_bytes = scope.get("state", {}).get(HEAD_BYTES, 0)
             if bound.decoder is not None:
                 if family is Family.POOLS and media is not None:
                     _check_media(media)
                 raw = await read_body(receive, route.body_bytes_max, REQUEST_MS_MAX)
+                size_bytes += len(raw)
                 call.body = decode_body(bound.decoder, raw or bound.empty_body)
-            reply = await self._answer(bound, call)
+            answer = self._answer if size_bytes <= SMALL_BYTES_MAX else partial(self._answer_large, size_bytes)
+            reply = await answer(bound, call)
             status, media_type = route.status, JSON
             if type(reply) is Content:
                 body, media_type = reply.body, reply.media_type
@@ -245,6 +251,16 @@ class _Application:
             return await bound.handler(call)
         finally:
             self._under_way_count -= 1
+
+    async def _answer_large(self, size_bytes: int, bound: Bound, call: Call) -> Any:
+        """The same for a request whose size counts, since a handler may wait for long."""
+        if self._under_way_bytes + size_bytes > REQUEST_BYTES_MAX:
+            raise Unavailable(f"requests of {self._under_way_bytes} bytes are in progress; try again", reason="busy")
+        self._under_way_bytes += size_bytes
+        try:
+            return await self._answer(bound, call)
+        finally:
+            self._under_way_bytes -= size_bytes
 
     def _own_id(self, given: bytes | None) -> RequestId:
         """The id of a request that was refused early: the caller's, if it is valid, or a new one."""

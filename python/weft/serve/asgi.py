@@ -13,3 +13,5 @@ ASGIApp: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 IS_OWN_USER = "weft.is_own_user"
 """In a scope's state, a function that tells whether the client is the server's user or root, on the same machine."""
+HEAD_BYTES = "weft.head_bytes"
+"""In a scope's state, the size of the request's head, unless that is small."""

@@ -1,12 +1,12 @@
 """An HTTP connection: uvicorn's, with limits on the size and duration of requests and on the number of connections.
 
-    the head of a request        64 KiB, else 431; complete within 5 s, else 504
+    the head of a request        64 KiB and 128 headers, else 431; complete within 5 s, else 504
     an idle connection           75 s; if there are too many, the longest idle one is closed for a new one
     an answer                    the client must read some of it every 30 s
 
-A connection with a running request is never closed for another. Each node always has a heartbeat waiting at the
-coordinator, so idle clients can never push out nodes, however many there are. Bodies have their own limits
-(`weft.serve.request`).
+A connection counts as idle until its request is complete, and is never closed for another while that runs. Each node
+always has a heartbeat waiting at the coordinator, so idle clients can never push out nodes, however many there are.
+Bodies have their own limits (`weft.serve.request`), and so have all buffers together (`weft.serve.held_bytes`).
 
 What if a client continues to send after it was refused? Up to a MiB is read and dropped, so that the client gets to
 reading the error. What if it offers another protocol, as Java's HttpClient offers HTTP/2? The offer is ignored. The
@@ -24,13 +24,18 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from weft.api.errors import Family, envelope, status_of
 from weft.model.constants import KIB, REQUEST_MS_MAX
 from weft.model.errors import HeadTooLarge, TimedOut, Unavailable, WeftError
-from weft.serve.asgi import IS_OWN_USER
+from weft.serve.asgi import HEAD_BYTES, IS_OWN_USER
+from weft.serve.held_bytes import SMALL_BYTES_MAX, HeldBytes
 from weft.serve.local_user import is_own_user
 from weft.serve.tls_layer import HANDSHAKE_RECORD, TlsLayer
 
 HEAD_BYTES_MAX: Final = 64 * KIB
 """The largest head of a request: its first line and its headers. Most servers accept less. `api/route.py`
 limits the body."""
+HEADERS_MAX: Final = 128
+"""Apache accepts 100. Each takes over a hundred bytes of memory, however short it is."""
+PIPELINED_MAX: Final = 64
+"""Requests that a client may send before it has the answer to an earlier one."""
 CONNECTIONS_MAX: Final = 32_768
 """Open connections: enough for a heartbeat and another request from each of ten thousand nodes."""
 WATCH_SEND_MS_MAX: Final = 30_000
@@ -38,6 +43,8 @@ WATCH_SEND_MS_MAX: Final = 30_000
 
 _DROPPED_BYTES_MAX: Final = 1 << 20
 """How much of a refused request is still read. If the connection closed at once, the client might not see the error."""
+_PIPELINED_BYTES: Final = 4 * KIB
+"""The objects of a request that waits for its turn."""
 _SURPLUS_S: Final = 0.5
 """How long a connection beyond the limit may take to begin TLS, so that it can read its refusal."""
 _INVALID: Final = "Invalid HTTP request received."
@@ -69,11 +76,16 @@ class IdleConnections:
 
 
 class Connection(HttpToolsProtocol):
-    """A connection. `idle` is shared by all connections of a server. With `tls`, the client may begin with TLS."""
+    """A connection. All those of a server share `idle` and `held`. With `tls`, the client may begin with TLS."""
 
-    def __init__(self, *given: Any, idle: IdleConnections, tls: ssl.SSLContext | None = None, **named: Any) -> None:
+    def __init__(
+        self, *given: Any, idle: IdleConnections, held: HeldBytes, tls: ssl.SSLContext | None = None, **named: Any
+    ) -> None:
         super().__init__(*given, **named)
         self.idle = idle
+        self._held = held
+        self._request_bytes = 0
+        """Received for requests that are unfinished or wait for their turn."""
         self._offered_tls = tls
         self._tls: TlsLayer | None = None
         self._unparsed_bytes = 0
@@ -106,7 +118,14 @@ class Connection(HttpToolsProtocol):
         self._unset_keepalive_if_required()
         self._end_deadline()
         self.resume_writing()
+        self._held.set(self, 0)
         super().connection_lost(exc)
+        self._free_requests()
+
+    def evict(self) -> None:
+        """Close at once, and free the buffers: many other connections may be read before `connection_lost`."""
+        self.transport.abort()
+        self._free_requests()
 
     def data_received(self, data: bytes) -> None:
         """Parse received data, and refuse the request if it is too large."""
@@ -117,6 +136,8 @@ class Connection(HttpToolsProtocol):
             self.transport = self._tls = TlsLayer(self.transport, self._offered_tls)
             self.scheme = "https"
         self._offered_tls = None
+        if not (self._is_idle and self._is_in_body):  # The rest of a body that was refused is dropped.
+            self._request_bytes += len(data)
         if self._tls is not None:
             data = self._tls.decrypt(data)
         if self._is_surplus:
@@ -129,7 +150,8 @@ class Connection(HttpToolsProtocol):
         self._parse(data)
         if self.transport.is_closing() or self._dropped_bytes >= 0:
             return
-        if self._unparsed_bytes > HEAD_BYTES_MAX:
+        self._count_held()
+        if self._unparsed_bytes > HEAD_BYTES_MAX or len(self.headers or ()) > HEADERS_MAX:
             if self._is_idle:
                 self._refuse(_too_large())
             else:
@@ -150,16 +172,17 @@ class Connection(HttpToolsProtocol):
         self._is_in_head, self._unparsed_bytes = False, 0
         self._end_deadline()
         # Most heads arrive in one small chunk and need not be measured exactly.
-        if came_bytes > HEAD_BYTES_MAX and self._head_size_bytes() > HEAD_BYTES_MAX:
+        size_bytes = self._head_size_bytes() if came_bytes > SMALL_BYTES_MAX else 0
+        if size_bytes > HEAD_BYTES_MAX or len(self.headers) > HEADERS_MAX or len(self.pipeline) >= PIPELINED_MAX:
             # This stops the parser, and uvicorn then calls `send_400_response`.
             self._is_too_large = True
             raise _too_large()
+        self.scope["state"][HEAD_BYTES] = size_bytes
         if self.parser.should_upgrade() and (method := self.parser.get_method()) != b"CONNECT":
             start = b"%b %b HTTP/%b\r\n" % (method, self.url, self.parser.get_http_version().encode())
             lines = [b"%b: %b\r\n" % header for header in self.headers if header[0] != b"upgrade"]
             self._head_again = b"".join([start, *lines, b"\r\n"])
             return
-        self.idle.remove(self)
         super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
@@ -170,12 +193,19 @@ class Connection(HttpToolsProtocol):
     def on_message_complete(self) -> None:
         """End a request."""
         self._unparsed_bytes = 0
-        if self._head_again is None:
-            super().on_message_complete()
+        if self._head_again is not None:
+            return
+        if not self._is_idle:
+            self.idle.remove(self)
+        if not self.pipeline:
+            self._request_bytes = 0
+        super().on_message_complete()
 
     def send_400_response(self, msg: str) -> None:
         """Refuse invalid data, or a head that is too large."""
-        if self._is_too_large:
+        if self._is_too_large and not self._is_idle:
+            self.evict()  # An error would take the place of an earlier request's answer.
+        elif self._is_too_large:
             self._refuse(_too_large())
         else:
             super().send_400_response(msg)
@@ -185,6 +215,10 @@ class Connection(HttpToolsProtocol):
         super().on_response_complete()
         if self.transport.is_closing() or not self._is_idle:
             return
+        if self._request_bytes and not self._is_in_head:
+            self._request_bytes = 0
+            self._free_requests()
+            self._count_held()
         self.idle.add(self)
         if self.cycle.more_body and self._deadline is None:
             self._deadline = self.loop.call_later(REQUEST_MS_MAX / 1_000, self._give_up)
@@ -200,18 +234,34 @@ class Connection(HttpToolsProtocol):
         """Watch a client that reads its answer more slowly than it is written."""
         super().pause_writing()
         self._watch_sending()
+        self._count_held()
 
     def resume_writing(self) -> None:
         """Stop watching a client that has caught up."""
         if self._unsent is not None:
             self._unsent[0].cancel()
             self._unsent = None
+            self._count_held()
         super().resume_writing()
 
     @property
     def _is_idle(self) -> bool:
         """Whether no request is running."""
         return self.cycle is None or self.cycle.response_complete
+
+    @property
+    def _is_in_body(self) -> bool:
+        return self.cycle is not None and self.cycle.more_body and not self._is_in_head
+
+    def _count_held(self) -> None:
+        unsent_bytes = 0 if self._unsent is None else self.transport.get_write_buffer_size()
+        self._held.set(self, self._request_bytes + len(self.pipeline) * _PIPELINED_BYTES + unsent_bytes)
+
+    def _free_requests(self) -> None:
+        """Free what no handler will read. The objects refer to each other, and would wait for the collector."""
+        self.pipeline.clear()
+        if self.cycle is not None and self.cycle.more_body:
+            self.cycle.body = self.cycle.body[:0]
 
     def _check_user(self) -> bool:
         """Whether the client is this process's user or root. The scope's address may come from a header instead."""
@@ -253,7 +303,7 @@ class Connection(HttpToolsProtocol):
         if not self._is_idle:
             # The late data belongs to the next request. The current one is still being answered, so wait for that.
             self._deadline = self.loop.call_later(REQUEST_MS_MAX / 1_000, self._give_up)
-        elif self.cycle is not None and self.cycle.more_body and not self._is_in_head:
+        elif self._is_in_body:
             self.transport.close()
         else:
             self._refuse(TimedOut(f"the request did not arrive in {REQUEST_MS_MAX} ms"))
@@ -280,7 +330,7 @@ class Connection(HttpToolsProtocol):
         lines = [b"%b: %b\r\n" % header for header in headers]
         self.transport.write(b"".join([STATUS_LINE[status_of(error)], *lines, b"\r\n", body]))
         self.transport.write_eof()
-        self._dropped_bytes = 0
+        self._dropped_bytes, self.headers, self.url = 0, [], b""
         self._deadline = self.loop.call_later(REQUEST_MS_MAX / 1_000, self.transport.abort)
 
     def _drop(self, data: bytes) -> None:
@@ -290,4 +340,6 @@ class Connection(HttpToolsProtocol):
 
 
 def _too_large() -> HeadTooLarge:
-    return HeadTooLarge(f"the request headers exceed {HEAD_BYTES_MAX} bytes", limit_bytes=HEAD_BYTES_MAX)
+    return HeadTooLarge(
+        f"the request headers exceed {HEAD_BYTES_MAX} bytes or {HEADERS_MAX} lines", limit_bytes=HEAD_BYTES_MAX
+    )

@@ -13,13 +13,16 @@ from typing import Any, Final
 import uvicorn
 
 from weft.config import join_address
-from weft.model.constants import DRAIN_MS_MAX
+from weft.model.constants import DRAIN_MS_MAX, KIB
 from weft.model.errors import Misconfigured
 from weft.serve.asgi import ASGIApp
 from weft.serve.connection import CONNECTIONS_MAX, Connection, IdleConnections
+from weft.serve.held_bytes import HeldBytes
 
 OPEN_FILES_SPARE: Final = 256
 """File descriptors that a server reserves for its journal and its layers."""
+MEMORY_PER_CONNECTION: Final = 256 * KIB
+"""A connection with TLS and a small request takes up to 100 KiB. The rest is for the state and large requests."""
 IDLE_S_MAX: Final = 75
 """When an idle connection is closed. Clients keep theirs for a shorter time, so that usually the client closes it."""
 
@@ -64,12 +67,18 @@ class HttpServer(uvicorn.Server):
         on_listening: Callable[[], None],
         on_drain: Callable[[], None],
         tls: ssl.SSLContext | None = None,
+        memory_bytes: int | None = None,
     ) -> None:
-        """With `tls`, the same port answers HTTPS too. It can be replaced for later connections."""
+        """With `tls`, the same port answers HTTPS too. It can be replaced for later connections.
+
+        The number of connections is limited to what fits into `memory_bytes`.
+        """
         self.tls = tls
         idle = IdleConnections(_connections_max())
+        if memory_bytes is not None:
+            idle.connections_max = min(idle.connections_max, memory_bytes // MEMORY_PER_CONNECTION)
         # uvicorn makes each connection by calling this.
-        connection: Any = partial(self._new_connection, idle=idle)
+        connection: Any = partial(self._new_connection, idle=idle, held=HeldBytes())
         super().__init__(
             uvicorn.Config(
                 app,

@@ -5,6 +5,7 @@ asyncio's `start_tls` cannot take such bytes, and keeps 256 KiB for each connect
 
 import asyncio
 import ssl
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -23,27 +24,26 @@ class TlsLayer(asyncio.Transport):
 
     def decrypt(self, data: bytes) -> bytes:
         """Continue the handshake, and return what the complete records hold. Invalid ones close the connection."""
-        self._incoming.write(data)
-        parts = []
-        try:
-            while part := self._tls.read(_RECORD_BYTES_MAX):
-                parts.append(part)
-        except ssl.SSLWantReadError:
-            self._flush()
-            return b"".join(parts)
-        except ssl.SSLError:
-            pass
-        self.close()
-        return b""
+        parts: list[bytes] = []
+        for piece in _pieces(data):
+            self._incoming.write(piece)
+            if not self._read_records(parts):
+                self.close()
+                return b""
+        self._flush()
+        return b"".join(parts)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
+        records = []
         try:
-            self._tls.write(data)
+            for piece in _pieces(data):
+                self._tls.write(piece)
+                records.append(self._outgoing.read())
         except ssl.SSLError:
             # An error is being sent to a client that never finished its handshake.
             self.abort()
-        else:
-            self._flush()
+        if not self.is_closing():
+            self._transport.write(b"".join(records))
 
     def write_eof(self) -> None:
         if not self.is_closing():
@@ -66,6 +66,15 @@ class TlsLayer(asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return self._transport.get_extra_info(name, default)
 
+    def _read_records(self, parts: list[bytes]) -> bool:
+        """Append the content of the complete records. Returns False if the connection has ended or is invalid."""
+        try:
+            while part := self._tls.read(_RECORD_BYTES_MAX):
+                parts.append(part)
+        except ssl.SSLError as error:
+            return isinstance(error, ssl.SSLWantReadError)
+        return False
+
     def _say_goodbye(self) -> None:
         with suppress(ssl.SSLError):
             self._tls.unwrap()
@@ -74,3 +83,9 @@ class TlsLayer(asyncio.Transport):
     def _flush(self) -> None:
         if (records := self._outgoing.read()) and not self.is_closing():
             self._transport.write(records)
+
+
+def _pieces(data: bytes | bytearray | memoryview) -> Iterator[memoryview]:
+    """OpenSSL's buffers never shrink, so they get a record's worth at a time."""
+    view = memoryview(data)
+    return (view[start : start + _RECORD_BYTES_MAX] for start in range(0, len(view), _RECORD_BYTES_MAX))

@@ -11,6 +11,11 @@ use rustix::process::{Resource, getrlimit};
 /// The kernel's default for `fs.nr_open`. Trying this many numbers takes a fraction of a second.
 const TRIED_MAX: u32 = 1 << 20;
 
+/// How many files this process may have open.
+pub fn open_files_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
 /// The only file that the calling thread has open.
 #[derive(Debug)]
 pub struct OnlyFile(RawFd);

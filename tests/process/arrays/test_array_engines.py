@@ -27,7 +27,7 @@ def needs(module: str) -> pytest.MarkDecorator:
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
     """The first has the coordinator, which its programs reach on the loopback interface."""
     with machines(tmp_path_factory.mktemp("machines"), "ada", "bob") as made:
-        [invitation] = re.findall(r"--join (\S+)", made[0].run("weft", "up", "--lend", "64MiB"))
+        [invitation] = re.findall(r"--join (\S+)", made[0].begin_cluster("--lend", "64MiB"))
         made[1].run("weft", "up", "--lend", "64MiB", "--join", invitation)
         yield made
 

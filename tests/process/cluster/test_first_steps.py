@@ -73,7 +73,7 @@ def test_process_list_does_not_show_the_secret(tmp_path, separator):
 
 def test_directory_in_use_is_refused_although_its_locks_are_free(tmp_path: Path) -> None:
     with machines(tmp_path, "ada", "bob") as (ada, bob):
-        invitation = ada.run("weft", "up", "--lend", "64MiB").partition("--join ")[2].split()[0]
+        invitation = ada.begin_cluster("--lend", "64MiB").partition("--join ")[2].split()[0]
         data = ada.home / ".local" / "share" / "weft"
         for arguments, expected in (
             (("weft.cli", "up", "--join", invitation), "on the machine or container ada"),
@@ -97,7 +97,7 @@ def test_status_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
     with machines(tmp_path, "ada", "bob") as (ada, bob):
         send_jumbo_frames(ada)
         send_jumbo_frames(bob)
-        invitation = ada.run("weft", "up", "--lend", "64MiB").partition("--join ")[2].split()[0]
+        invitation = ada.begin_cluster("--lend", "64MiB").partition("--join ")[2].split()[0]
         bob.run("weft", "up", "--lend", "64MiB", "--join", invitation)
         wait_until(lambda: "MTU" in ada.run("weft", "status"), deadline_s=DEADLINE_S)
 
@@ -108,7 +108,7 @@ def test_put_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
     with machines(tmp_path, "ada", "bob") as (ada, bob):
         send_jumbo_frames(ada)
         send_jumbo_frames(bob)
-        secret = ada.run("weft", "up", "--lend", "64MiB").partition("--join ")[2].partition("@")[0]
+        secret = ada.begin_cluster("--lend", "64MiB").partition("--join ")[2].partition("@")[0]
         (bob.home / "file").write_bytes(os.urandom(1 << 20))
         put = bob.try_run("env", f"WEFT_SECRET={secret}", f"WEFT_COORDINATOR={ada.address}:8080", "weft", "put", "file")
         assert "large packets do not. An interface's MTU" in put.stderr

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.servers import Coordinator
 from tests.process.conftest import DEADLINE_S
 from tests.process.manual.test_documentation import ROOT
 from tests.process.manual.transcripts import steps_of
@@ -63,6 +64,7 @@ def test_http_client_works(crew: Crew, unbuilt: dict[str, str]) -> None:
         ("node --lend 1MiB", {}, "`weft node`"),
         ("run --local 1GiB -- true", {}, "`weft run`"),
         ("coordinator --port 0", {"WEFT_ENCRYPTION": "on"}, "an encrypted cluster"),
+        ("coordinator --port 0 --host 0.0.0.0", {"WEFT_SECRET": "s" * 32}, "encrypting the traffic to 0.0.0.0"),
         ("coordinator --port 0", {"WEFT_PEERS": "http://127.0.0.1:1,http://127.0.0.1:2"}, "(WEFT_PEERS)"),
     ],
 )
@@ -71,6 +73,19 @@ def test_feature_names_the_core(command: str, settings: dict[str, str], feature:
     [message] = done.stderr.splitlines()
     assert done.returncode != 0
     assert f"{feature} needs Weft's Rust core, which is not built; run `make build`" in message
+
+
+def test_first_coordinator_with_the_core_encrypts(unbuilt: dict[str, str]) -> None:
+    directory = Path(unbuilt["WEFT_DATA_DIR"])
+    for variables, setting in (({"PYTHONPATH": unbuilt["PYTHONPATH"]}, "off"), ({}, "on")):
+        with Coordinator(directory, **variables) as coordinator:
+            assert coordinator.client.get("/health").headers["weft-encryption"] == setting
+
+
+def test_other_machines_are_served_if_encryption_is_turned_off(unbuilt: dict[str, str], tmp_path: Path) -> None:
+    variables = {"PYTHONPATH": unbuilt["PYTHONPATH"], "WEFT_SECRET": "s" * 32, "WEFT_ENCRYPTION": "off"}
+    with Coordinator(tmp_path / "open", "--host", "0.0.0.0", **variables) as coordinator:
+        assert coordinator.client.get("/ready").is_success
 
 
 def test_help_and_library_name_the_core(unbuilt: dict[str, str]) -> None:

@@ -121,6 +121,19 @@ def test_warm_immutable_source_gets_no_request(pool: Pool, tmp_path: Path, calls
     assert (calls["open"], calls["bytes"]) == (21, 0)
 
 
+@pytest.mark.parametrize("options", [{}, {"ttl": 600}, {"immutable": True}], ids=str)
+def test_another_users_listing_is_not_shown(pool: Pool, file: Path, monkeypatch: pytest.MonkeyPatch, options) -> None:
+    def refuse(*_: Any) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    assert cached(pool, **options).ls(file.parent, detail=False) == [str(file)]
+    other = os.geteuid() + 1
+    monkeypatch.setattr(os, "geteuid", lambda: other)
+    monkeypatch.setattr(LocalSource, "list", refuse)
+    with pytest.raises(PermissionError):
+        cached(pool, **options).ls(file.parent)
+
+
 def test_new_dataset_beside_an_immutable_one_is_found(pool: Pool, tmp_path: Path) -> None:
     options = {"weftcache": {"url": pool.url, "secret": pool.secret, "immutable": True}}
     systems = []

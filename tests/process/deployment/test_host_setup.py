@@ -54,7 +54,7 @@ def test_firewall_rule_admits_a_cluster(tmp_path: Path) -> None:
     with machines(tmp_path, "ada", "bob") as (ada, bob):
         for machine in (ada, bob):
             administer(machine, "ufw --force enable")
-        [invitation] = JOIN.findall(ada.run("weft", "up", "--lend", "64MiB"))
+        [invitation] = JOIN.findall(ada.begin_cluster("--lend", "64MiB"))
         probe = f"import socket; socket.create_connection(('{ada.address}', 8080), timeout=1)"
         assert "TimeoutError" in bob.try_run("python", "-c", probe).stderr, "the firewall blocks nothing"
 
@@ -110,7 +110,7 @@ def test_sysctl_enables_userfaultfd_now_and_at_boot(tmp_path: Path) -> None:
 def test_nginx_serves_the_cluster_over_https(tmp_path: Path) -> None:
     require("nginx")
     with machines(tmp_path, "ada", "bob") as (ada, bob):
-        [invitation] = JOIN.findall(ada.run("weft", "up", "--lend", "64MiB"))
+        [invitation] = JOIN.findall(ada.begin_cluster("--lend", "64MiB"))
         (ada.home / "weft.conf").write_text(block("recipes/nginx.md", "nginx", "proxy_pass"))
         script = """
             openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=weft -addext subjectAltName=DNS:weft.example.com \\

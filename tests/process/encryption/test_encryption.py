@@ -1,21 +1,17 @@
 """Encryption by default, as a listener between two machines sees it, and switching a cluster that runs."""
 
 import json
-import secrets
-import shutil
-import signal
 import struct
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from harness.machines import DEADLINE_S, Machine
+from harness.machines import Machine
 from harness.network import machines
 from harness.waiting import wait_until
+from tests.process.encryption.capture import captured
 from tests.process.manual.test_readme import PROGRAMS
 from tests.process.releases import python_of
 from tests.process.transfers.test_c_and_python import PAGER, built_libweft
@@ -84,29 +80,9 @@ with weft.connect().region(sys.argv[1], size="32MiB").attach("exclusive", local=
 PLAINLY = ("env", "WEFT_COMPRESSION=off", "WEFT_COMPRESSED_TIER=off")
 
 
-@contextmanager
-def captured(machine: Machine) -> Iterator[bytearray]:
-    """Every packet at a machine's interface; the result is filled when the block ends."""
-    if not shutil.which("tcpdump"):
-        pytest.skip("needs tcpdump")
-    path, packets, end = machine.home / "capture", bytearray(), secrets.token_hex(8)
-    with machine.start("sh", "-c", f"exec tcpdump -i eth0 -U -B 65536 -Z root -w - 2>&1 >{path}") as capture:
-        try:
-            assert capture.stdout is not None
-            assert "listening on" in capture.stdout.readline()
-            yield packets
-            machine.run("bash", "-c", f"echo {end} >/dev/udp/10.77.0.2/9")
-            wait_until(lambda: end.encode() in path.read_bytes()[-(1 << 20) :])
-        finally:
-            capture.send_signal(signal.SIGINT)
-            capture.wait(DEADLINE_S)
-    packets += path.read_bytes()
-    path.unlink()
-
-
 def begin(ada: Machine, bob: Machine, *flags: str) -> str:
     """Start a cluster in which only ada lends, and return its secret."""
-    invitation = ada.run("weft", "up", "--lend", "900MiB", *flags).partition("--join ")[2].split()[0]
+    invitation = ada.begin_cluster("--lend", "900MiB", *flags).partition("--join ")[2].split()[0]
     bob.run("weft", "up", "--lend", "0", "--join", invitation)
     return invitation.partition("@")[0]
 
@@ -187,7 +163,7 @@ def test_running_cluster_is_switched_with_a_program_attached(tmp_path: Path) -> 
 def test_pager_in_c_encrypts_without_any_setting(tmp_path: Path) -> None:
     library = built_libweft()
     with machines(tmp_path, "ada", "bob") as (ada, bob):
-        secret = ada.run("weft", "up", "--lend", "0").partition("--join ")[2].partition("@")[0]
+        secret = ada.begin_cluster("--lend", "0").partition("--join ")[2].partition("@")[0]
 
         def add_node(number: int) -> None:
             node = {"node_id": number, "hostname": "c", "ip_address": "10.77.0.9", "cpu_count": 1, "memory_mb": 1}

@@ -109,7 +109,7 @@ def test_leaked_secret_is_useless_after_the_documented_steps(tmp_path: Path) -> 
     blocks = commands_of(DOCS / "reference" / "security.md")
     [steps] = [block for block in blocks if "remove" in block[0]]
     with machines(tmp_path, "ada", "bob", "eve") as (ada, bob, eve):
-        leaked = JOIN.findall(ada.run("weft", "up"))[0]
+        leaked = JOIN.findall(ada.begin_cluster())[0]
         for machine in (bob, eve):
             machine.run("weft", "up", "--join", leaked)
         for step in steps:

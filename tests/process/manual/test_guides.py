@@ -68,7 +68,7 @@ def replay(guide: Path, folder: Path) -> Iterator[tuple[Step, int, str]]:
     with ExitStack() as stack, machines(folder, *names) as hosts, terminals(hosts, wrapper) as typed_at:
         invitation = ""
         if guide.stem not in WITHOUT_CLUSTER:
-            [invitation] = JOIN.findall(hosts[0].run("weft", "up", "--lend", "2GiB"))
+            [invitation] = JOIN.findall(hosts[0].begin_cluster("--lend", "2GiB"))
             for host in hosts[1:]:
                 host.run("weft", "up", "--lend", "2GiB", "--join", invitation)
         typed_at["ada"].type("console", f"export TMPDIR={hosts[0].home}")

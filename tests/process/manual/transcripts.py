@@ -7,6 +7,7 @@ after `>>> `, and runs on `bob` if its first line ends in `# on bob`. The other 
 
 import json
 import re
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -82,6 +83,9 @@ class Terminal:
         program, output = self._programs[language], ""
         assert program.stdin is not None
         assert program.stdout is not None
+        if language == "console" and typed.startswith("weft up") and "--join" not in typed:
+            # It shows the secret only on a terminal.
+            typed = f"script --quiet --return --command {shlex.quote(typed)} /dev/null"
         line = json.dumps(typed) if language == "pycon" else f'{{ {typed}\n}} </dev/null; echo "{DONE} $?"'
         print(line, file=program.stdin, flush=True)
         while DONE not in output:

@@ -26,6 +26,8 @@ def run(arguments: list[str], output: int) -> int:
     os.dup2(output, 2)
     os.setsid()
     sys.argv = ["weft", *arguments]
+    if arguments[0] == "up":
+        sys.stdout.isatty = lambda: True  # It shows the secret only to a person.
     try:
         main()
     except SystemExit as ended:

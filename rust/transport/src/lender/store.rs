@@ -26,6 +26,8 @@ use crate::lender::undo_log_file::{InheritedFiles, UndoLogFile};
 
 /// Most extents of one server: a list that people can still read, and far more than one machine lends.
 const EXTENTS_MAX: usize = 65_536;
+/// Descriptors that extents leave for connections and objects.
+const SPARE_FILES: u64 = 4_096;
 
 /// Without a disk to fall back on, this part of the available memory may be promised. Other lenders and programs of the
 /// machine do not see a promise, and may count on the same memory.
@@ -197,11 +199,24 @@ impl Store {
                 ),
             )
         };
+        self.check_descriptors()?;
         let words_bytes = written_bytes(size_bytes);
         let whole = usize::try_from(words_bytes).ok().and_then(|words| len.checked_add(words));
         let whole = whole.ok_or_else(|| io::ErrorKind::OutOfMemory.into());
         let memory = whole.and_then(|whole| self.allocate(whole, len)).map_err(no_memory)?;
         self.lend(region_id, index, generation, memory).map(drop)
+    }
+
+    /// Refuses an extent whose two descriptors would leave too few for connections.
+    fn check_descriptors(&self) -> Result<(), Refusal> {
+        let limit = weft_sys::files::open_files_limit();
+        let count = self.table.read_unpoisoned().extent_count as u64;
+        if 2 * count < limit - SPARE_FILES.min(limit / 2) {
+            return Ok(());
+        }
+        let detail =
+            format!("{count} extents use up this node's {limit} open files; raise its hard limit (`ulimit -Hn`)");
+        Err(Refusal::new(Code::TooLarge, detail))
     }
 
     fn lend(&self, region_id: &str, index: u32, generation: u64, memory: LentMemory) -> Result<Arc<Extent>, Refusal> {

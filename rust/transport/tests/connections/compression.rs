@@ -10,10 +10,10 @@ use weft_wire::{
 };
 
 /// An earlier version's client, written out: it sends what it always sent.
-struct EarlierClient(TcpStream);
+pub struct EarlierClient(pub TcpStream);
 
 impl EarlierClient {
-    fn connect(server: &weft_transport::Server) -> Self {
+    pub fn connect(server: &weft_transport::Server) -> Self {
         let mut client = Self(TcpStream::connect(server.address()).expect("it listens"));
         let (key, nonce) = (hello_key(SECRET), [7; 32]);
         let hello = ClientHello { cluster_id: CLUSTER, nonce, incarnation: 5, name: "earlier".to_owned() };

@@ -217,6 +217,29 @@ fn full_inbox_refuses_messages() {
 }
 
 #[test]
+fn large_message_waits_until_stalled_ones_are_closed() {
+    let server = lender();
+    let header = Header { tag: 3, length: 8 << 20, ..Header::new(Kind::Message, 0) };
+    let stalled: Vec<_> = (0..weft_transport::BUFFERED_BYTES_MAX >> 23)
+        .map(|_| {
+            let mut stream = crate::compression::EarlierClient::connect(&server).0;
+            stream.write_all(&header.encode()).unwrap();
+            // More than the kernel's buffers hold, so the server has begun to collect it.
+            stream.write_all(&vec![7; (8 << 20) - 1]).unwrap();
+            stream
+        })
+        .collect();
+    let (mut peer, payload) = (peer(server.address()), vec![7; 8 << 20]);
+    let lane = peer.ensure_lane(soon()).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(25);
+    lane.post(Request { header, ranges: &[], payload: &[Span::of_const(&payload)] }, deadline).unwrap();
+    lane.begin(&[], deadline).unwrap();
+    assert_eq!(server.receive_message(Duration::ZERO).map(|message| message.payload), Some(payload));
+    assert!(server.counters().connections_stalled.load(std::sync::atomic::Ordering::Relaxed) > 0);
+    drop(stalled);
+}
+
+#[test]
 fn message_taker_answers_the_request() {
     let server = lender();
     std::thread::scope(|scope| {

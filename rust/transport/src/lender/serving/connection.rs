@@ -2,6 +2,7 @@
 //!
 //! While an answer waits to be sent, the connection reads nothing more. So a peer that does not take its answers is not
 //! served, and costs this side no more memory than one answer. Every unfinished frame and every answer has a deadline.
+//! A large message is not read until the server's [budget](super::buffer_budget) has room for it.
 
 use std::io;
 use std::net::Shutdown;
@@ -20,6 +21,7 @@ use weft_wire::{
 
 use super::Counters;
 use super::answer::Answer;
+use super::buffer_budget::Reservation;
 use super::deadlines::{CLOSING_DEADLINE, frame_deadline};
 use super::gpu_payload::Incoming;
 use super::incoming_writes::Landed;
@@ -55,6 +57,8 @@ const TLS_GREETING: [u8; 2] = [22, 3];
 enum Phase {
     Head,
     Ranges(Header),
+    /// A message waits for room in the budget.
+    Queued(Header),
     Collect {
         header: Header,
         body: Vec<u8>,
@@ -109,6 +113,10 @@ pub struct Connection {
     has_all: bool,
     /// Decides when to compress answers; `None` if that is settled.
     watch: Option<LinkWatch>,
+    /// For the message that is being collected, or for the answer.
+    reservation: Reservation,
+    /// Checks of the deadlines since something last moved.
+    quiet_ticks: u32,
 }
 
 impl Connection {
@@ -127,6 +135,8 @@ impl Connection {
             deadline: Some(deadline),
             has_all: false,
             watch: None,
+            reservation: Reservation::default(),
+            quiet_ticks: 0,
         }
     }
 
@@ -139,7 +149,7 @@ impl Connection {
     pub fn interest(&self) -> Interest {
         match (&self.outgoing, &self.phase) {
             (Some(_), _) => Interest::WRITE,
-            (None, Phase::Waiting { .. }) => Interest::NONE,
+            (None, Phase::Waiting { .. } | Phase::Queued(_)) => Interest::NONE,
             // A TLS record did not fit into the kernel's buffer.
             (None, _) if self.stream.is_unflushed() => Interest { readable: true, writable: true },
             (None, _) => Interest::READ,
@@ -151,9 +161,25 @@ impl Connection {
         self.deadline.or(self.session.cache.deadline())
     }
 
-    /// Whether it waits for the answer to a message. If its socket reports an event meanwhile, the peer is gone.
+    /// Whether it waits for the answer to a message, or for room. If its socket reports an event meanwhile, the peer is gone.
     pub fn is_waiting(&self) -> bool {
-        matches!(self.phase, Phase::Waiting { .. }) && self.outgoing.is_none()
+        matches!(self.phase, Phase::Waiting { .. } | Phase::Queued(_)) && self.outgoing.is_none()
+    }
+
+    /// Whether it waits for room. No socket event announces that.
+    pub fn is_queued(&self) -> bool {
+        matches!(self.phase, Phase::Queued(_))
+    }
+
+    /// Whether it holds a part of the server's budget.
+    pub fn has_large_buffer(&self) -> bool {
+        self.reservation.is_large()
+    }
+
+    /// Counts a check of the deadlines. Returns for how many of them a frame or an answer has not moved.
+    pub fn tick(&mut self) -> u32 {
+        self.quiet_ticks = if self.deadline().is_some() { self.quiet_ticks + 1 } else { 0 };
+        self.quiet_ticks
     }
 
     /// Sends the answer to the message that was passed on as `request`. A late answer is dropped.
@@ -208,7 +234,7 @@ impl Connection {
         for _ in 0..TURN_REQUESTS_MAX {
             match self.advance(shared) {
                 Ok(true) => {
-                    moved = true;
+                    (moved, self.quiet_ticks) = (true, 0);
                     if self.is_mid_transfer() && clock::since(*payload_since.get_or_insert_with(clock::now)) > TURN_MAX
                     {
                         break;
@@ -229,6 +255,7 @@ impl Connection {
         match self.phase {
             Phase::Closing => return self.drain(),
             Phase::Waiting { .. } => return Ok(false),
+            Phase::Queued(header) => return Ok(self.begin_collecting(shared, header)),
             _ if self.is_duplex() => return Ok(false),
             _ => {}
         }
@@ -263,7 +290,7 @@ impl Connection {
     fn parse(&mut self, shared: &Shared) -> io::Result<bool> {
         let available = self.end - self.start;
         match &mut self.phase {
-            Phase::Closing | Phase::Waiting { .. } => Ok(false),
+            Phase::Closing | Phase::Waiting { .. } | Phase::Queued(_) => Ok(false),
             Phase::Head => {
                 if available < HEADER_BYTES {
                     return Ok(false);
@@ -411,16 +438,28 @@ impl Connection {
     fn check_frame(&mut self, shared: &Shared, header: Header, ranges: Vec<weft_wire::Range>) {
         match self.session.check_frame(shared, &header, ranges) {
             Intake::Answer(answer) => self.answer(shared, header.request, answer),
-            Intake::Collect => {
-                let length = usize::try_from(header.length).expect("bounded by the header's check");
-                self.phase = Phase::Collect { header, body: vec![0; length], filled: 0 };
-            }
+            Intake::Collect => drop(self.begin_collecting(shared, header)),
             Intake::Land(target) => self.phase = Phase::Land { header, landing: Incoming::new(target) },
             Intake::Fill => self.phase = Phase::Fill { request: header.request, left: header.length as usize },
             Intake::Discard(refusal) => {
                 self.phase = Phase::Discard { header, left: header.payload_bytes(), refusal: Some(refusal) };
             }
         }
+    }
+
+    /// Returns whether there is room for the frame's payload.
+    fn begin_collecting(&mut self, shared: &Shared, header: Header) -> bool {
+        let length = usize::try_from(header.length).expect("bounded by the header's check");
+        let Some(reservation) = shared.buffers.reserve(length) else {
+            self.phase = Phase::Queued(header);
+            return false;
+        };
+        if self.is_queued() {
+            self.set_deadline(header.length);
+        }
+        self.reservation = reservation;
+        self.phase = Phase::Collect { header, body: vec![0; length], filled: 0 };
+        true
     }
 
     fn landed(&mut self, shared: &Shared, landed: Landed) {
@@ -495,6 +534,7 @@ impl Connection {
     }
 
     fn answer(&mut self, shared: &Shared, request: u64, answer: Answer) {
+        self.reservation = Reservation::default();
         self.phase = match answer {
             Answer::RefuseAndClose(_) => Phase::Closing,
             Answer::Later => {
@@ -537,6 +577,7 @@ impl Connection {
         let mut head = SmallVec::from_buf(header.encode());
         if !body.is_empty() {
             head.extend_from_slice(&body);
+            self.reservation = shared.buffers.charge(body.len());
         }
         let length = head.len() + parts.iter().map(|part| part.len()).sum::<usize>();
         if self.session.is_known() {
@@ -586,6 +627,7 @@ impl Connection {
                     self.start_deadline();
                 } else if outgoing.sent == outgoing.length && !self.stream.is_unflushed() {
                     self.outgoing = None;
+                    self.reservation = Reservation::default();
                     if let Phase::Closing = self.phase {
                         // Closing with unread bytes would reset the connection, and the refusal could be lost.
                         self.stream.base.shutdown(Shutdown::Write)?;

@@ -4,7 +4,7 @@
 //! spin allowance, so that a client that sends one request after the other is answered without a wake-up on either
 //! side. If a third of recent waits outlasted the allowance, it does not spin. When idle it sleeps without a time-out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -39,6 +39,10 @@ const ROUNDS_PER_TIME: u32 = 8;
 const UNPROVED_MAX: usize = 64;
 /// How often deadlines are checked while any is set.
 const DEADLINE_TICK: Duration = Duration::from_millis(250);
+/// While a server lacks connections or buffers, it closes those that hold one and have not moved for so many ticks.
+const STALLED_TICKS: u32 = 8;
+/// How often a message that waits for room tries again. Another loop may have made it.
+const QUEUE_TICK: Duration = Duration::from_millis(2);
 
 /// A connection, the request that waits on it, and its answer.
 type LateAnswer = (u64, u64, Result<Vec<u8>, Refusal>);
@@ -108,6 +112,11 @@ pub struct EventLoop {
     hot: Vec<u64>,
     /// Connections that used up their last turn and have more to do.
     unfinished: Vec<u64>,
+    /// Connections whose message waits for room, in order of arrival.
+    queued: VecDeque<u64>,
+    /// The server's counts of refused connections and of shortages of buffers, at the last tick.
+    turned_away_before: u64,
+    shortages_before: u64,
     spin: Spin,
     /// When something last moved, or the current wait began.
     idle_since: Instant,
@@ -135,6 +144,9 @@ impl EventLoop {
             token_next: TOKEN_FIRST,
             hot: Vec::with_capacity(HOT_MAX),
             unfinished: Vec::new(),
+            queued: VecDeque::new(),
+            turned_away_before: 0,
+            shortages_before: 0,
             spin: Spin::new(spin).that_serves().that_checks_cpu(),
             idle_since: clock::now(),
             handshake_deadline,
@@ -154,7 +166,8 @@ impl EventLoop {
                 }
                 self.serve_unfinished();
             } else if !self.serve_hot(&mut ready) {
-                let timeout = self.has_deadlines().then_some(DEADLINE_TICK);
+                let tick = if self.queued.is_empty() { DEADLINE_TICK } else { QUEUE_TICK };
+                let timeout = self.has_deadlines().then_some(tick);
                 if self.poller.wait(&mut ready, timeout).is_err() {
                     break;
                 }
@@ -164,6 +177,7 @@ impl EventLoop {
                 }
             }
             self.serve(&ready);
+            self.serve_queued();
             let now = clock::now();
             if now >= tick_at {
                 self.end_stalled(now);
@@ -275,6 +289,17 @@ impl EventLoop {
         }
     }
 
+    /// Lets waiting messages begin while there is room.
+    fn serve_queued(&mut self) {
+        while let Some(&token) = self.queued.front() {
+            self.turn(token);
+            if self.connections.get(&token).is_some_and(Connection::is_queued) {
+                return;
+            }
+            self.queued.pop_front();
+        }
+    }
+
     fn turn(&mut self, token: u64) -> Turn {
         let Some(connection) = self.connections.get_mut(&token) else { return Turn::Gone };
         let interest = connection.interest();
@@ -289,6 +314,9 @@ impl EventLoop {
         }
         if turn == Turn::Unfinished && !self.unfinished.contains(&token) {
             self.unfinished.push(token);
+        }
+        if connection.is_queued() && !self.queued.contains(&token) {
+            self.queued.push_back(token);
         }
         let wanted = connection.interest();
         if wanted != interest && self.poller.change(connection.socket(), token, wanted).is_err() {
@@ -370,12 +398,18 @@ impl EventLoop {
     }
 
     fn end_stalled(&mut self, now: Instant) {
-        let stalled: Vec<u64> = self
-            .connections
-            .iter()
-            .filter(|(_, connection)| connection.deadline().is_some_and(|deadline| now >= deadline))
-            .map(|(token, _)| *token)
-            .collect();
+        let (turned_away, shortages) =
+            (self.shared.turned_away.load(Ordering::Relaxed), self.shared.buffers.shortages());
+        let lacks_connections = std::mem::replace(&mut self.turned_away_before, turned_away) != turned_away;
+        let lacks_buffers = std::mem::replace(&mut self.shortages_before, shortages) != shortages;
+        let mut stalled = Vec::new();
+        for (token, connection) in &mut self.connections {
+            let is_needed = lacks_connections || (lacks_buffers && connection.has_large_buffer());
+            let is_late = connection.deadline().is_some_and(|deadline| now >= deadline);
+            if (connection.tick() >= STALLED_TICKS && is_needed) || is_late {
+                stalled.push(*token);
+            }
+        }
         for token in stalled {
             Counters::add(&self.shared.counters.connections_stalled, 1);
             self.end(token);
@@ -402,6 +436,7 @@ impl EventLoop {
             self.mailbox.waker.clear();
             self.serve(ready);
             self.serve_unfinished();
+            self.serve_queued();
         }
     }
 }

@@ -6,6 +6,7 @@
 
 mod admitted;
 mod answer;
+mod buffer_budget;
 mod connection;
 mod counters;
 mod deadlines;
@@ -27,9 +28,10 @@ mod without_rdma;
 
 pub use admitted::{Admit, Admitted};
 pub(crate) use answer::Answer;
+pub use buffer_budget::BUFFERED_BYTES_MAX;
 pub use counters::Counters;
 pub use grants::Granted;
 pub use inbox::{Inbox, Message, MessageSink, SideChannel, Ticket};
 pub use server::Server;
-pub use server_config::ServerConfig;
+pub use server_config::{CONNECTIONS_MAX, MEMORY_PER_CONNECTION, ServerConfig};
 pub use without_rdma::RESERVED_TOPICS;

@@ -246,6 +246,7 @@ fn accept(listener: &TcpListener, config: &ServerConfig, shared: &Arc<Shared>, l
             };
             if loops.connections() >= config.connections_max {
                 Counters::add(&shared.counters.connections_turned_away, 1);
+                Counters::add(&shared.turned_away, 1);
                 continue;
             }
             if stream.set_nonblocking(false).is_err() || socket::configure(&stream, &served).is_err() {

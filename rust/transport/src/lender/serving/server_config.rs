@@ -2,12 +2,19 @@
 
 use std::net::{IpAddr, TcpListener};
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_sys::memory_left_for_others::memory;
 use weft_sys::socket::Options;
 
 use crate::ConnectOptions;
+
+/// Each needs a descriptor.
+pub const CONNECTIONS_MAX: usize = 1024;
+/// The buffers of a connection that moves bulk data under TLS grow to 0.8 MiB. The rest is for what is lent.
+pub const MEMORY_PER_CONNECTION: u64 = 2 << 20;
 
 /// Configuration of a server.
 #[derive(Clone, Debug)]
@@ -41,11 +48,16 @@ impl ServerConfig {
             inherited: None,
             socket: connect.socket.clone(),
             spin: connect.spin,
-            // Each needs 32 KiB and a descriptor.
-            connections_max: 1024,
+            connections_max: connections_max(),
             handshake_deadline: Duration::from_secs(2),
             drain_deadline: Duration::from_secs(2),
             now_ms: weft_sys::clock::now_ms,
         }
     }
+}
+
+/// As many as fit into the memory of this machine, or of this process's cgroup.
+fn connections_max() -> usize {
+    let fitting = memory(Path::new("/")).map_or(u64::MAX, |memory| memory.total / MEMORY_PER_CONNECTION);
+    fitting.min(CONNECTIONS_MAX as u64) as usize
 }

@@ -1,12 +1,14 @@
 //! The state that all connections of a server share.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, RwLock};
 
 use weft_sys::lock::RwLockExt;
 use weft_wire::Refusal;
 
 use super::Counters;
+use super::buffer_budget::BufferBudget;
 use super::inbox::{Inbox, Message, MessageSink};
 use super::unencrypted_peers::UnencryptedPeers;
 use super::without_rdma::{RESERVED_TOPICS, no_rdma};
@@ -23,6 +25,10 @@ pub struct Shared {
     pub counters: Counters,
     /// Its peers that cannot encrypt.
     pub unencrypted_peers: UnencryptedPeers,
+    /// The messages that are being received, and the answers that are being sent.
+    pub buffers: Arc<BufferBudget>,
+    /// How many connections were refused because the table was full.
+    pub turned_away: AtomicU64,
     /// Messages from peers.
     pub inbox: Inbox,
     /// Dedicated queues, by the topics they receive instead of the inbox.
@@ -43,6 +49,8 @@ impl Shared {
             store: Store::default(),
             counters: Counters::default(),
             unencrypted_peers: UnencryptedPeers::default(),
+            buffers: Arc::default(),
+            turned_away: AtomicU64::new(0),
             inbox: Inbox::default(),
             topic_queues: RwLock::default(),
             sink,
