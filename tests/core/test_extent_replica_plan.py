@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from harness.core import CoreHarness, register_node
+from weft.core.departures import Departures
 from weft.core.extent_rebalancing import ExtentHeat, Move, even_out, make_room, move_away, move_nearer
 from weft.core.extent_replica_plan import Seen, due, held_memory, is_at_rest
 from weft.core.lender_reports import LenderReport
@@ -187,12 +188,12 @@ def test_avoided_node_gets_only_what_does_not_fit_on_others(
 
 def test_extents_move_off_drained_node(lending: Callable[..., CoreHarness]) -> None:
     core = core_with_region(lending, 4, 1, 4, 4, 4)
-    before = held_memory(core.state, NodeId("a"), frozenset())
+    before = held_memory(core.state, NodeId("a"), frozenset(), Departures())
     assert (before.movable, before.alone) == (before.extents, {"r": before.extents})
     core.execute(DrainNode(node_id=NodeId("a")))
     settle(core)
     assert "a" not in "".join(holders(core))
-    assert held_memory(core.state, NodeId("a"), frozenset()).extents == 0
+    assert held_memory(core.state, NodeId("a"), frozenset(), Departures()).extents == 0
     drained = core.state.nodes.get(NodeId("a"))
     assert drained is not None
     assert drained.reserved_bytes == 0
@@ -202,13 +203,13 @@ def test_drain_waits_for_region_that_is_being_created(lending: Callable[..., Cor
     core = lending(4, 4, 4)
     core.execute(PlanRegion(name=NAME, size_bytes=4 * STRIPE_BYTES, replicas=1))
     core.execute(DrainNode(node_id=NodeId("a")))
-    planned = held_memory(core.state, NodeId("a"), frozenset())
+    planned = held_memory(core.state, NodeId("a"), frozenset(), Departures())
     assert planned.movable == planned.extents == len(region_of(core).held_by(NodeId("a"))) > 0
     assert planned.alone == {}, "nothing is written yet"
 
     core.execute(ConfirmRegion(region_id=region_of(core).region_id))
     settle(core)
-    assert held_memory(core.state, NodeId("a"), frozenset()).extents == 0
+    assert held_memory(core.state, NodeId("a"), frozenset(), Departures()).extents == 0
 
 
 def test_extents_move_off_node_that_stops_lending(lending: Callable[..., CoreHarness]) -> None:
@@ -222,7 +223,7 @@ def test_extents_stay_if_no_node_has_room(lending: Callable[..., CoreHarness]) -
     core = core_with_region(lending, 6, 1, 3, 3)
     core.execute(DrainNode(node_id=NodeId("a")))
     assert settle(core) == []
-    held = held_memory(core.state, NodeId("a"), frozenset())
+    held = held_memory(core.state, NodeId("a"), frozenset(), Departures())
     assert (held.extents, held.movable) == (1, 0)
 
 
@@ -262,7 +263,7 @@ def test_source_stays_until_copy_could_take_back_unflushed_writes(lending: Calla
     assert settle(core, provisional_at=other) == ["PlanExtentCopy", "BeginExtentCopy", "FinishExtentCopy"]
     assert holders(core) == ["ab"]
     assert due(core.state, [region_of(core)], Counter(), Seen()) == [], "no node has reported yet"
-    held = held_memory(core.state, NodeId(source), frozenset())
+    held = held_memory(core.state, NodeId(source), frozenset(), Departures())
     assert (held.movable, held.copied) == (1, 1)
     assert settle(core) == ["DropReplica"]
     assert holders(core) == [other]

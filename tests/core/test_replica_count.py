@@ -5,7 +5,8 @@ from collections import Counter
 import pytest
 
 from harness.core import CoreHarness, register_node, replay
-from weft.core.extent_replica_plan import Seen, due, is_at_rest
+from weft.core.departures import Departures
+from weft.core.extent_replica_plan import Seen, due, held_memory, is_at_rest
 from weft.core.lender_reports import LenderReport
 from weft.core.state import state_digest
 from weft.model import commands
@@ -71,6 +72,25 @@ def test_pool_that_shrinks_to_one_machine_keeps_one_replica():
     core.execute(commands.RemoveNode(node_id="b"))
     core.execute(*next_commands(core, region()))
     assert (region().replicas_wanted, is_at_rest(core.state, region())) == (1, True)
+
+
+@pytest.mark.parametrize(("heard", "silent", "is_dropped"), [(5, "", False), (6, "b", False), (6, "", True)])
+def test_leaving_node_keeps_its_replica_until_the_other_is_known_to_live(heard, silent, is_dropped):
+    core = pool_of(a="ada", b="bob")
+    region = create(core, 1)
+    core.execute(commands.AdmitBeat(node_id="a", incarnation=1, lend_bytes=0))
+    core.execute(*next_commands(core, region()))
+    report = LenderReport(incarnation=1, generation=0, ready=frozenset({(region().region_id, 0)}))
+    departures = Departures(began={"a": 5}, heard={"b": heard})
+    seen = Seen(reports=dict.fromkeys("ab", report), silent=frozenset(silent), departures=departures)
+    assert [command.node_id for command in due(core.state, [region()], Counter(), seen)] == ["a"] * is_dropped
+    held = held_memory(core.state, "a", seen.silent, departures)
+    assert (bool(held.alone), bool(held.movable)) == (not is_dropped, not silent)
+
+
+def test_unreachable_second_machine_is_no_reason_for_one_copy():
+    with pytest.raises(CapacityExceeded, match=r"replicas=1.*cannot reach b"):
+        create(pool_of(a="ada", b="bob"), cut_off=frozenset({"b"}))
 
 
 def test_given_number_stays_when_a_machine_joins():

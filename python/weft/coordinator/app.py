@@ -43,6 +43,7 @@ from weft.coordinator.handlers.state import StateHandlers
 from weft.coordinator.handlers.trouble_metrics import TroubleMetrics
 from weft.coordinator.limits import Limits as Limits
 from weft.coordinator.liveness.attachment_reports import Faults
+from weft.coordinator.liveness.departure_watch import DepartureWatch
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
@@ -312,7 +313,8 @@ class Coordinator:
         writer, beats, reachability = self.writer, self._beats, self._reachability
         self.object_repair = ObjectRepair(writer, beats, self._roster, reachability, self.metrics)
         moves = Moves(self._faults, self._clock, enabled=self._limits.migrates)
-        self._extents = Extents(writer, beats, reachability, self._faults, moves, self._clock, self.metrics)
+        departures = DepartureWatch(beats, self._changes)
+        self._extents = Extents(writer, beats, reachability, self._faults, moves, departures, self._clock, self.metrics)
         self._lapsed = LapsedAttachments(writer, self._leases, self._changes)
         self.sweep = Sweep(writer, beats, self._lapsed, self.object_repair, self._extents, self._log)
 

@@ -7,7 +7,7 @@ A region with the default number of replicas first follows the number of machine
        becomes a replica once it has the content. One that has not begun is given up if it is not needed any more
     3. an extent with fewer good replicas than wanted gets a copy on another node
     4. an extent with more replicas than wanted gives one up, once every program uses the newest layout. One must be
-       left that still has the flushed content if the writer ends without another flush
+       left that still has the flushed content if the writer ends without another flush, on a node that is known to live
 
 A replica is good unless its node is drained or lends nothing any more. A node that is about to leave lends nothing, so
 its extents move too. From a node that lends less than it holds, only as many move as make up the difference. If nothing
@@ -24,6 +24,7 @@ from typing import Final
 
 import msgspec
 
+from weft.core.departures import Departures
 from weft.core.extent_rebalancing import Move
 from weft.core.holdings import target_extents
 from weft.core.lender_reports import LenderReport
@@ -67,6 +68,7 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     stuck: Set[RegionId] = frozenset()
     relieved: RelievedNodes = {}
     avoided: Set[NodeId] = frozenset()
+    departures: Departures = Departures()
 
 
 class _Takers:
@@ -138,7 +140,7 @@ class HeldMemory(msgspec.Struct, frozen=True, kw_only=True):
     alone: Mapping[str, int]
 
 
-def held_memory(view: View, node_id: NodeId, silent: frozenset[NodeId]) -> HeldMemory:
+def held_memory(view: View, node_id: NodeId, silent: frozenset[NodeId], departures: Departures) -> HeldMemory:
     """The region memory that a node holds, and how much of it the cluster could move elsewhere."""
     takers = _Takers(view, silent)
     extents = size_bytes = movable = copied = 0
@@ -153,12 +155,15 @@ def held_memory(view: View, node_id: NodeId, silent: frozenset[NodeId]) -> HeldM
             movable += 1
             continue
         others = [one for one in held.extent.replicas if one.node_id != node_id and _is_good(view, one)]
-        if not others:
+        others = [one for one in others if one.node_id not in silent]
+        is_alone = not any(departures.is_confirmed(node_id, one.node_id) for one in others)
+        if is_alone:
             alone[held.region.name] += 1
         is_being_copied = any(copy.index == held.extent.index for copy in held.region.copies)
         is_copied = len(others) >= due_replicas(view, held.region)
         copied += is_copied
-        if is_being_copied or is_copied or _taker(view, held.region, held.extent, takers):
+        is_in_doubt = is_alone and bool(others)
+        if is_being_copied or is_copied or is_in_doubt or _taker(view, held.region, held.extent, takers):
             movable += 1
     return HeldMemory(extents=extents, size_bytes=size_bytes, movable=movable, copied=copied, alone=alone)
 
@@ -230,8 +235,13 @@ def _due_for(
     if len(there) > region.replicas_wanted and not copies and _use_newest_layout(_mappers(view, region), region, seen):
         # Those on draining nodes go first, then the newest.
         surplus = min(there, key=lambda replica: (replica in good, -extent.replicas.index(replica)))
-        if any(replica != surplus and _keeps_flushed_content(region, extent, replica, seen) for replica in there):
+        staying = (one for one in there if one != surplus and _is_known_to_live(one, surplus.node_id, seen))
+        if any(_keeps_flushed_content(region, extent, replica, seen) for replica in staying):
             yield _drop(region, extent, surplus.node_id, "another node has taken its place")
+
+
+def _is_known_to_live(replica: Replica, leaving: NodeId, seen: Seen) -> bool:
+    return replica.node_id not in seen.silent and seen.departures.is_confirmed(leaving, replica.node_id)
 
 
 def _failure(region: Region, extent: Extent, replica: Replica, seen: Seen) -> str | None:

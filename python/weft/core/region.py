@@ -117,7 +117,8 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
     if len(view.regions) >= REGION_NAMES_MAX:
         raise CapacityExceeded(f"the cluster can have at most {REGION_NAMES_MAX} regions; delete some", free_bytes=0)
     unusable = context.silent | command.cut_off
-    lenders = (node for node in view.nodes.values() if can_lend(node, unusable))
+    # A machine that others cannot reach counts, so that the region is refused and does not silently get one copy.
+    lenders = (node for node in view.nodes.values() if can_lend(node, context.silent))
     replicas = command.replicas or max(1, count_machines(view, lenders))
     chosen = _choose_lenders(view, command, replicas, unusable)
     stripes = check_room(command, replicas, chosen)

@@ -13,7 +13,7 @@ from harness.waiting import wait_until
 from tests.chaos.defaults import Defaults
 from tests.chaos.driver import run
 from tests.chaos.workload import Sizes
-from tests.process.conftest import DEADLINE_S, MIB, Pool
+from tests.process.conftest import DEADLINE_S, MIB, Pool, run_command
 from tests.process.programs.one_replica import read_avoiding
 from tests.process.releases import package_of
 from weft import errors
@@ -129,6 +129,24 @@ def test_stop_waits_while_bytes_move_unless_it_is_repeated(tmp_path, is_forced: 
             ada.run(
                 sys.executable, "-c", f"import numpy, weft; assert (weft.connect().array('x')[:] == {content}).all()"
             )
+
+
+@pytest.mark.parametrize("is_other_dead", [False, True])
+def test_stop_right_after_the_other_machine_has_died_is_no_success(own_pool: Pool, is_other_dead: bool) -> None:
+    pool = own_pool
+    near = start_node(pool.crew, "near", pool.url, 512 * MIB, drain_ms=10_000)
+    for name in list(pool.nodes):
+        pool.cluster.ask(pool.cluster.coordinator.leave(name))
+        pool.nodes.pop(name).child.kill()
+    far = second_machine(pool)
+    pool.cluster.array("x", data=DATA)
+    if is_other_dead:
+        far.child.kill()
+    near.child.process.terminate()
+    assert near.child.wait(3 * DEADLINE_S) == 3 * is_other_dead
+    events = run_command(pool.url, pool.secret, "events").output
+    assert ("ExtentReplicaDropped" in events and "taken its place" in events) != is_other_dead, events
+    assert is_other_dead or np.array_equal(pool.cluster.array("x")[:], DATA)
 
 
 @pytest.mark.timeout(600)

@@ -107,6 +107,7 @@ class HeartbeatHandlers:
             call.caller_left,
             ignores_endpoints=self._peer_lists.is_large and PEERS_VERSION in seen.counters,
         )
+        await self._extents.departure_watch.await_partners(node_id)
         reply = self._reply(node_id, self._repair.target(node_id) if seen.store is not None else None, lacks_pools)
         if self._peer_lists.is_large and (known := seen.counters.get(PEERS_VERSION)) is not None:
             return replace(reply, peers=self._peer_lists.changes(node_id, known, _sources(reply)))
@@ -186,8 +187,11 @@ class HeartbeatHandlers:
         One that is silent or offline may be gone, and one that lends nothing may be about to stop too.
         """
         place = (held.region.region_id, held.extent.index)
+        departures = self._extents.departure_watch.departures
         others = (
-            replica for replica in held.extent.replicas if replica.node_id != node_id and replica.node_id not in silent
+            one
+            for one in held.extent.replicas
+            if one.node_id != node_id and one.node_id not in silent and departures.is_confirmed(node_id, one.node_id)
         )
         return all(is_provisional(self._beats.reports, other, place) or not self._stays(other) for other in others)
 
@@ -200,7 +204,8 @@ class HeartbeatHandlers:
         state = self._writer.state
         if node_id not in state.holdings or existing_node(state, node_id).lend_bytes > 0:
             return 0
-        return held_memory(state, node_id, self._reachability.unusable()).movable
+        departures = self._extents.departure_watch.departures
+        return held_memory(state, node_id, self._reachability.unusable(), departures).movable
 
     def _source(self, held: AssignedExtent) -> ExtentSource:
         """Where a node gets the content of its copy: from the replicas that equal the first."""

@@ -130,7 +130,7 @@ class RegionHandlers:
         """GET /nodes/{node_id}/memory."""
         state = self._writer.state
         node = existing_node(state, parse_node_id(call.path["node_id"]))
-        held = held_memory(state, node.node_id, self._reachability.unusable())
+        held = held_memory(state, node.node_id, self._reachability.unusable(), self._extents.departure_watch.departures)
         return NodeMemoryInfo(
             node_id=node.node_id,
             extents=held.extents,

@@ -83,6 +83,9 @@ class Heartbeats:
         self, writer: Writer, clock: Clock, changes: Changes, timeouts: NodeTimeouts, stall_detector: StallDetector
     ) -> None:
         self.timeouts = timeouts
+        self.count = 0
+        self.numbers: dict[NodeId, int] = {}
+        """The `count` of all heartbeats at the last one of each node."""
         self._writer = writer
         self._clock = clock
         self._stall_detector = stall_detector
@@ -279,6 +282,8 @@ class Heartbeats:
             same_life = earlier.report.incarnation == report.incarnation
             earlier = earlier._replace(before=None) if same_life else None
         self._reports[node_id] = report
+        self.count += 1
+        self.numbers[node_id] = self.count
         (self._avoided.add if counters.get("avoided") else self._avoided.discard)(node_id)
         self._heard[node_id] = LastHeartbeat(report, counters, self._clock.monotonic_ms(), earlier)
         self._mark_heard(node_id)
@@ -433,6 +438,7 @@ class Heartbeats:
     def _forget(self, node_id: NodeId) -> None:
         self._heard.pop(node_id, None)
         self._reports.pop(node_id, None)
+        self.numbers.pop(node_id, None)
         self._avoided.discard(node_id)
         self._heard_at_ms.pop(node_id, None)
         self._offline.discard(node_id)

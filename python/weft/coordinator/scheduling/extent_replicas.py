@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from msgspec import structs
 
 from weft.coordinator.liveness.attachment_reports import Faults
+from weft.coordinator.liveness.departure_watch import DepartureWatch
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.extent_moves import Moves
@@ -58,6 +59,7 @@ class Extents:
         reachability: Reachability,
         faults: Faults,
         moves: Moves,
+        departure_watch: DepartureWatch,
         clock: Clock,
         metrics: Metrics,
     ) -> None:
@@ -66,6 +68,7 @@ class Extents:
         self._drops: dict[tuple[RegionId, int], _Drop] = {}
         self._copied: dict[RegionId, Counter[int]] = {}
         self._moves = moves
+        self.departure_watch = departure_watch
         self._beats = beats
         self._reachability = reachability
         self._faults = faults
@@ -81,6 +84,7 @@ class Extents:
     def initialize(self, state: State) -> None:
         """Start with the regions of the replayed state."""
         self._restless = {region.region_id: None for region in state.regions.values() if not is_at_rest(state, region)}
+        self.departure_watch.note(state, state.nodes.keys())
         now_ms = self._clock.monotonic_ms()
         self._copying = {region.region_id: now_ms for region in state.regions.values() if region.copies}
 
@@ -103,6 +107,7 @@ class Extents:
                 self._copied.pop(region_id, None)
         for node_id in draft.nodes.changed:
             self._restless.update(dict.fromkeys(draft.holdings.get(node_id) or ()))
+        self.departure_watch.note(draft, draft.nodes.changed)
         self._have_nodes_changed |= bool(draft.nodes.changed or draft.endpoints.changed)
 
     async def take_report(self, node_id: NodeId, report: LenderReport) -> None:
@@ -211,6 +216,7 @@ class Extents:
             stuck=self._stuck(),
             relieved=self._moves.relieved,
             avoided=self._beats.avoided,
+            departures=self.departure_watch.departures,
         )
 
 
