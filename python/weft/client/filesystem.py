@@ -41,6 +41,8 @@ from weft.model.object_name import parse_object_name
 
 _NEW_FOLDERS_MAX = 1_024
 """Folders from `mkdir` that are remembered, so that they can be listed while they are empty."""
+_WRAPPERS_OF_FILES = (sys.stdlib_module_names - {"__main__"}) | {"fsspec", "pandas", "pyarrow"}
+"""The packages whose context managers close a file whatever has happened."""
 _HASHED_BYTES = 1 << 20
 
 _copied: ContextVar[list[tuple[str, str, str]] | None] = ContextVar("copied", default=None)
@@ -419,9 +421,17 @@ def _hash_of_start(descriptor: int, size_bytes: int) -> str:
 
 
 def _is_leaving_with_statement(error: BaseException) -> bool:
-    """Whether a frame that the exception has reached is calling an `__exit__` for it."""
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    return any(dis.opname[frame.f_code.co_code[frame.f_lasti]] == "WITH_EXCEPT_START" for frame in frames)
+    """Whether the caller of `close` is the `__exit__` of a file, for this exception.
+
+    A program's own context manager may close the file in order to keep it, and then swallow the exception.
+    """
+    reached = {frame for frame, _ in traceback.walk_tb(error.__traceback__)}
+    for frame, _ in traceback.walk_stack(sys._getframe(2)):  # noqa: SLF001 - it is documented.
+        if frame in reached and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "WITH_EXCEPT_START":
+            return True
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in _WRAPPERS_OF_FILES:
+            return False
+    return False
 
 
 def _below(folder: str, name: str) -> str:

@@ -141,6 +141,33 @@ def test_file_that_is_closed_in_an_except_block_is_stored(one_node: ObjectCluste
 
 
 @pytest.mark.usefixtures("weft_addresses")
+def test_file_that_a_programs_context_manager_closes_is_stored(one_node: ObjectCluster) -> None:
+    @contextlib.contextmanager
+    def saving():
+        results = fsspec.filesystem("weft").open("saved", "w")
+        try:
+            yield results
+        except KeyboardInterrupt:
+            results.close()
+
+    with saving() as results:
+        results.write("hours of work")
+        raise KeyboardInterrupt
+    assert one_node.cluster.get("saved") == b"hours of work"
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_refused_file_leaves_an_equal_object(one_node: ObjectCluster) -> None:
+    precious = one_node.cluster.put(b"precious")
+    file = fsspec.filesystem("weft").open("taken", "xb")
+    file.write(b"precious")
+    one_node.cluster.put(b"first", name="taken")
+    with pytest.raises(FileExistsError):
+        file.close()
+    assert one_node.cluster.get(precious) == b"precious"
+
+
+@pytest.mark.usefixtures("weft_addresses")
 def test_concurrent_appends_are_all_kept(one_node: ObjectCluster) -> None:
     # The second round has equal lines, which make equal objects.
     for lines in ([b"a", b"b", b"c"], [b"x", b"x"]):

@@ -20,6 +20,7 @@ from weft.api.names import NameInfo
 from weft.client.cluster import Cluster
 from weft.client.objects.temporary_files import ScratchFile
 from weft.model.errors import ObjectNotFound, ObjectReplaced, ObjectUnavailable, WeftError
+from weft.model.object import REPLICA_COUNT
 from weft.model.object_name import OWN_FOLDER, FileAttributes
 
 _PUTS_MAX: Final = 5
@@ -87,16 +88,20 @@ class NewVersions:
         return None if named.size is None else named.hash
 
     def _put_and_name(self, descriptor: int, expected: str | UnsetType | None) -> NameInfo:
-        stored = self._cluster.put(f"/proc/self/fd/{descriptor}")
+        stored = self._cluster.objects.put(f"/proc/self/fd/{descriptor}", REPLICA_COUNT)
         naming = self._cluster.coordinator.name_object(
-            self._name, stored, attributes=self._attributes, with_replaced=self._with_replaced, expected=expected
+            self._name,
+            stored.object_hash,
+            attributes=self._attributes,
+            with_replaced=self._with_replaced,
+            expected=expected,
         )
         try:
             return self._cluster.ask(naming)
         except ObjectReplaced:
-            # The empty object stays, because new files, folders and links use it all the time.
-            if os.fstat(descriptor).st_size:
-                self._discard(stored)
+            # An older object may be known by its hash alone. New files, folders and links use the empty one.
+            if stored.is_new and stored.size_bytes:
+                self._discard(stored.object_hash)
             raise
 
     def _discard(self, object_hash: str) -> None:

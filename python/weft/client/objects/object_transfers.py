@@ -83,7 +83,8 @@ _BUFFER_BYTES: Final = 128 << 10
 class Stored(Struct, frozen=True, kw_only=True):
     """The result of a put: `nodes` have the object on disk, and `reasons` say why other nodes do not.
 
-    `wanted` is the number of copies wanted, which may exceed the number of nodes in a small cluster.
+    `wanted` is the number of copies wanted, which may exceed the number of nodes in a small cluster. It `is_new`
+    if no node had it before.
     """
 
     object_hash: ObjectHash
@@ -91,6 +92,7 @@ class Stored(Struct, frozen=True, kw_only=True):
     wanted: int
     nodes: tuple[str, ...]
     reasons: Mapping[str, str]
+    is_new: bool = False
 
 
 class Objects:
@@ -169,6 +171,7 @@ class Objects:
             wanted=registered.rf,
             nodes=tuple(stored),
             reasons=reasons,
+            is_new=not (registered.replicas or registered.offline),
         )
 
     def get(self, object_hash: str, into: Any, *, progress: Progress | None = None) -> "bytes | int":
