@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import httptools
 import msgspec
-from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
+from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol, RequestResponseCycle
 
 from weft.api.errors import Family, envelope, status_of
 from weft.model.constants import KIB, REQUEST_MS_MAX
@@ -101,6 +101,8 @@ class Connection(HttpToolsProtocol):
         self._deadline: asyncio.TimerHandle | None = None
         self._unsent: tuple[asyncio.TimerHandle, int] | None = None
         self._is_own_user = False
+        self._followed: list[RequestResponseCycle] = []
+        """Requests behind which another one has been pipelined."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Wait for a request. If there are too many connections, close an idle one, or refuse this one."""
@@ -120,6 +122,10 @@ class Connection(HttpToolsProtocol):
         self.resume_writing()
         self._held.set(self, 0)
         super().connection_lost(exc)
+        # uvicorn tells only the last of pipelined requests.
+        for cycle in self._followed:
+            cycle.disconnected = True
+            cycle.message_event.set()
         self._free_requests()
 
     def evict(self) -> None:
@@ -157,6 +163,7 @@ class Connection(HttpToolsProtocol):
             else:
                 # This is a body's trailer or the next request's head. An error would end up inside the current answer.
                 self.transport.close()
+                self.headers.clear()
         elif self._deadline is None and (self._is_in_head or self._is_idle):
             self._deadline = self.loop.call_later(REQUEST_MS_MAX / 1_000, self._give_up)
 
@@ -183,6 +190,8 @@ class Connection(HttpToolsProtocol):
             lines = [b"%b: %b\r\n" % header for header in self.headers if header[0] != b"upgrade"]
             self._head_again = b"".join([start, *lines, b"\r\n"])
             return
+        if not self._is_idle:
+            self._followed = [*(cycle for cycle in self._followed if not cycle.response_complete), self.cycle]
         super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
@@ -216,7 +225,7 @@ class Connection(HttpToolsProtocol):
         if self.transport.is_closing() or not self._is_idle:
             return
         if self._request_bytes and not self._is_in_head:
-            self._request_bytes = 0
+            self._request_bytes, self._followed = 0, []
             self._free_requests()
             self._count_held()
         self.idle.add(self)
@@ -260,6 +269,9 @@ class Connection(HttpToolsProtocol):
     def _free_requests(self) -> None:
         """Free what no handler will read. The objects refer to each other, and would wait for the collector."""
         self.pipeline.clear()
+        if self._is_in_head or self._is_too_large:
+            self.headers.clear()
+            self.url = b""
         if self.cycle is not None and self.cycle.more_body:
             self.cycle.body = self.cycle.body[:0]
 
@@ -275,7 +287,8 @@ class Connection(HttpToolsProtocol):
                 self.parser.feed_data(data)
                 return
             except httptools.HttpParserError:
-                self.logger.warning(_INVALID)
+                if not self._is_too_large:
+                    self.logger.warning(_INVALID)
                 self.send_400_response(_INVALID)
                 return
             except httptools.HttpParserUpgrade as upgrade:
@@ -330,7 +343,8 @@ class Connection(HttpToolsProtocol):
         lines = [b"%b: %b\r\n" % header for header in headers]
         self.transport.write(b"".join([STATUS_LINE[status_of(error)], *lines, b"\r\n", body]))
         self.transport.write_eof()
-        self._dropped_bytes, self.headers, self.url = 0, [], b""
+        self._dropped_bytes = 0
+        self._free_requests()
         self._deadline = self.loop.call_later(REQUEST_MS_MAX / 1_000, self.transport.abort)
 
     def _drop(self, data: bytes) -> None:
