@@ -71,6 +71,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: WEFT_COORDINATOR
               value: http://weft:8080
+            - name: WEFT_ENCRYPTION  # A new pod then sends not even its first request in plaintext.
+              value: "on"
             - name: WEFT_SECRET
               valueFrom: {secretKeyRef: {name: weft, key: secret}}
           ports:

@@ -20,7 +20,7 @@ from weft.cli.demo.crew import Child, Crew
 PYTHON = str(Path(os.environ.get("WEFT_BENCH_PYTHON") or sys.executable).absolute())
 DEADLINE_S = 600.0
 # An extent that moves to another lender would take part of the speed.
-STEADY = {"WEFT_TRANSPORT": "tcp", "WEFT_MIGRATE": "off"}
+STEADY = {"WEFT_TRANSPORT": "tcp", "WEFT_MIGRATE": "off", "WEFT_ENCRYPTION": "off"}
 ENCRYPTED = STEADY | {"WEFT_ENCRYPTION": "on", "OPENBLAS_NUM_THREADS": "1"}
 _NOT_INHERITED = OWN_SETTINGS | {"WEFT_CHECKSUMS", "WEFT_TCP_CONGESTION", "WEFT_TRANSFER_THREADS"}
 

@@ -20,7 +20,7 @@ PATIENCE_MS = 5_000
 def lenders(count: int, lend_bytes: int) -> Iterator[tuple[weft.Cluster, list[DemoNode]]]:
     """A cluster of its own with this many lenders."""
     with Crew({"WEFT_SECRET": SECRET}, without=set(OWN_SETTINGS) - {"WEFT_TCP_CONGESTION"}) as crew:
-        url = start_coordinator(crew)
+        url = start_coordinator(crew, {"WEFT_ENCRYPTION": "off"})
         nodes = [start_node(crew, f"lender-{number}", url, lend_bytes) for number in range(count)]
         with weft.connect(url, secret=SECRET) as cluster:
             yield cluster, nodes

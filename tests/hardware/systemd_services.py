@@ -101,8 +101,6 @@ def service_joins_a_standalone_coordinator() -> None:
         system.run(block("recipes/systemd.md", "sh", "openssl rand"))
         system.wait_for("/busybox wget -q -O - http://127.0.0.1:8080/health")
         system.run(JOIN.replace("SECRET@HOST", '"$(cat /etc/weft/secret)@127.0.0.1"'))
-        assert "encryption: off" in system.run("weft encryption")
-        system.run(block("recipes/systemd.md", "sh", "weft encryption on"))
         assert "encryption: on" in system.run("weft encryption")
 
 

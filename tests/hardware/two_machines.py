@@ -60,6 +60,7 @@ def own() -> None:
     def start(server: str) -> "subprocess.Popen[bytes]":
         return subprocess.Popen([sys.executable, "-m", *server.split()], stdin=subprocess.DEVNULL)
 
+    os.environ["WEFT_ENCRYPTION"] = "off"  # An encrypted cluster does not choose RDMA by itself.
     start("weft.coordinator --host 10.77.0.1")
     lender = start(LENDER)
     with weft.Client(patience_s=PATIENCE_S) as client:

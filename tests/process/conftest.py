@@ -29,6 +29,8 @@ from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.ports import PortBlock
 from weft.model.errors import WeftError
 
+UNENCRYPTED = {"WEFT_ENCRYPTION": "off"}
+"""For tests of checksums, RDMA, plugins and relays. The guides, `chaos/` and `encryption/` use the default."""
 MIB = 1 << 20
 # A child of these tests starts Python and attaches within a second or two; exceeding this means a defect.
 DEADLINE_S = 30.0
@@ -118,7 +120,7 @@ class SharedPool:
         # The transport that the first test chose must not apply to later tests on the same nodes.
         self._crew = Crew({"WEFT_SECRET": self._secret, "WEFT_TRANSPORT": ""}, without=OWN_SETTINGS)
         try:
-            self._url = start_coordinator(self._crew)
+            self._url = start_coordinator(self._crew, UNENCRYPTED)
             self._nodes = {name: start_node(self._crew, name, self._url, 64 * MIB) for name in ("a", "b")}
         except BaseException:
             self.close()
@@ -182,7 +184,7 @@ def crew() -> Iterator[Crew]:
 @pytest.fixture
 def own_pool(crew: Crew) -> Iterator[Pool]:
     """A coordinator of this test alone, without lenders."""
-    url, secret = start_coordinator(crew), "a secret for tests"
+    url, secret = start_coordinator(crew, UNENCRYPTED), "a secret for tests"
     with weft.connect(url, secret=secret) as cluster:
         yield Pool(crew, url, secret, cluster)
 

@@ -1,4 +1,4 @@
-"""Says when the cluster's encryption changes, and stores the setting for this machine's programs and its next start."""
+"""Says when the cluster turns encryption off, and stores the setting for this machine's programs and its next start."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -20,7 +20,8 @@ async def watch_encryption(env: Mapping[str, str], remark: Callable[[str], None]
         if (is_on := requires_encryption(secret)) == was_on:
             continue
         was_on = is_on
-        remark("TCP connections are encrypted" if is_on else "the cluster has turned encryption off")
+        if not is_on:
+            remark("the cluster has turned encryption off")
         if is_remembered:
             directory = config.data_directory(env)
             # On the coordinator's machine the file is the setting itself, and may have changed again.

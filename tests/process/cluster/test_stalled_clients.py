@@ -49,14 +49,14 @@ def test_coordinator(confined, tmp_path):
         stalling("http", coordinator.port, LIMIT_BYTES // MEMORY_PER_CONNECTION + 200) as clients,
     ):
         keep_asking(clients, lambda: cluster.health() and None)
-        assert coordinator.is_alive
+        assert (coordinator.is_alive, "Traceback" in coordinator.log) == (True, False)
 
 
 def test_lender(confined, tmp_path):
     """The stalling clients cannot encrypt."""
     port, settings = free_port(), {"WEFT_SECRET": SECRET, "WEFT_ENCRYPTION": "off", "WEFT_TRANSPORT": "tcp"}
     with Coordinator(tmp_path, **settings) as coordinator:
-        command = (*confined, "-m", "weft.agent", "--lend", "64MiB", "--name", "ada", "--port", str(port))
+        command = (*confined, "-m", "weft.agent", "--lend", "64MiB", "--name", "ada", "--port-first", str(port))
         variables = environment(WEFT_COORDINATOR=coordinator.url, WEFT_DATA_DIR=str(tmp_path), **settings)
         with (
             Service("node", command, variables, " lending ") as node,

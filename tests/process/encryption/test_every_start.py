@@ -25,6 +25,7 @@ import os, sys, weft
 marker = os.environ["MARKER"]
 weft.connect().array(marker, 4096, f"S{len(marker)}")[:] = marker.encode()
 weft.connect().put(marker.encode() * 100)
+paged = [b"x" * number for number in range(1 << 20, (1 << 20) + 100)]
 print("stored", flush=True)
 sys.stdin.readline()
 """
@@ -149,7 +150,7 @@ def test_nothing_leaks(tmp_path, start):
             words = [marker, password, secret, token, *site.passwords]
             site.variables |= {"MARKER": marker, "WEFT_COMPRESSION": "off"}
             (site.worker.home / "job.py").write_text(JOB)
-            typed = f"weft run --local 256MiB --remote 64MiB -- {sys.executable} job.py -p{password} --key {password}"
+            typed = f"weft run --local 96MiB --remote 256MiB -- {sys.executable} job.py -p{password} --key {password}"
             with site.worker.start(*site.command(typed)) as job:
                 assert job.stdout.readline() == "stored\n"
 

@@ -30,7 +30,7 @@ class Cluster:
 
     def __init__(self, crew: Crew, secret: str) -> None:
         self.crew = crew
-        self.url = start_coordinator(crew)
+        self.url = start_coordinator(crew, {"WEFT_ENCRYPTION": "off"})
         self.api = weft.connect(self.url, secret=secret, holder="tests")
         self.api.ask(self.api.coordinator.found("tests"))
         self.secret = secret

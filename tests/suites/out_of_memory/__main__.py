@@ -60,7 +60,7 @@ def weft_run() -> Iterator[list[str]]:
     """Start a cluster, and yield the words before a command that uses it."""
     shared = {"WEFT_SECRET": secrets.token_hex(16), "WEFT_TRANSPORT": "tcp"}
     with Crew(shared, without=OWN_SETTINGS) as crew:
-        url = start_coordinator(crew)
+        url = start_coordinator(crew, {"WEFT_ENCRYPTION": "off"})
         start_node(crew, "lender", url, _LENT_BYTES)
         kept = {name: os.environ[name] for name in os.environ.keys() - OWN_SETTINGS if name.startswith("WEFT_")}
         settings = kept | shared | {COORDINATOR: url, "WEFT_DATA_DIR": HOME}
