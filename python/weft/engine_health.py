@@ -17,6 +17,7 @@ import msgspec
 
 from weft.engine_files import HandoffFile
 from weft.model.constants import MIB
+from weft.model.decoding import decode_json
 from weft.model.engine_pool import MODELS_MAX, PoolSnapshot
 from weft.model.errors import WeftError
 from weft.model.url_redaction import redact
@@ -115,7 +116,7 @@ class EngineHealth:
         failure = await _failure(http, f"{root}/health")
         if failure is None:
             # An engine that does not list its models is still usable.
-            with suppress(WeftError, msgspec.DecodeError, ValueError):
+            with suppress(WeftError, msgspec.DecodeError):
                 engine.models = _parse_models(await _get(http, f"{root}/v1/models"))
             if engine.is_healthy is False:
                 self._remark(f"the engine at {root} passes its health check again")
@@ -148,5 +149,5 @@ async def _get(http: Http, url: str) -> Answer:
 
 
 def _parse_models(answer: Answer) -> tuple[str, ...]:
-    listed = msgspec.json.decode(answer.body, type=_ModelList).data
+    listed = decode_json(answer.body, _ModelList).data
     return tuple(sorted({one.id for one in listed if 0 < len(one.id.encode()) <= _MODEL_NAME_MAX}))[:MODELS_MAX]

@@ -23,15 +23,22 @@ def unprepared(text: str) -> list[int]:
     lines = []
     for call in (node for function in functions for node in ast.walk(function) if isinstance(node, ast.Call)):
         name = ast.unparse(call.func)
-        positional = {"convert": call.args[1:2], "Decoder": call.args[:1]}.get(name.rpartition(".")[2], [])
+        places = {"convert": call.args[1:2], "decode_json": call.args[1:2], "Decoder": call.args[:1]}
+        positional = places.get(name.rpartition(".")[2], [])
         kinds = [*positional, *(one.value for one in call.keywords if one.arg == "type")]
-        if name.startswith("msgspec.") and any(not ast.unparse(kind).startswith("prepared(") for kind in kinds):
+        if name.startswith(("msgspec.", "decode_json")) and any(
+            not ast.unparse(kind).startswith("prepared(") for kind in kinds
+        ):
             lines.append(call.lineno)
     return lines
 
 
 def test_library_prepares_every_type() -> None:
-    assert unprepared("def f():\n msgspec.convert(a, B)\n msgspec.json.decode(a, type=B)") == [2, 3]
+    assert unprepared("def f():\n msgspec.convert(a, B)\n msgspec.json.decode(a, type=B)\n decode_json(a, B)") == [
+        2,
+        3,
+        4,
+    ]
     paths = [path for name in THREADED for path in (PACKAGE / name).rglob("*.py") if path.name != "type_info.py"]
     assert [f"{path}:{line}" for path in paths for line in unprepared(path.read_text())] == []
 

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 import click
 
 from weft.model.errors import Misconfigured, RegionNotFound, Unreachable, WeftError
+from weft.model.shortening import shortened
 from weft.model.url_redaction import redact
 
 
@@ -16,7 +17,7 @@ class CommandFailed(click.ClickException):
     exit_code = 1
 
     def __init__(self, message: str) -> None:
-        super().__init__(redact(message))
+        super().__init__(redact(shortened(message)))
 
     def show(self, file: object = None) -> None:  # noqa: ARG002 - click's signature
         """Print the message without decoration."""

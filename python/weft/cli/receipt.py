@@ -6,7 +6,7 @@ wait for.
 
 import time
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import click
 import msgspec
@@ -16,13 +16,17 @@ from weft.cli.failure import CommandFailed, failures_as_sentences, one_sentence
 from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
 from weft.client import Client
+from weft.model.decoding import decode_json
 from weft.model.receipt_file import OptimisticReceipt, SignedReceipt
 from weft.model.text_files import decode_text
+from weft.runtime.bounded_files import read_at_most
 
 WAIT_S_MAX = 30
 _FILE = FilePath(dir_okay=False)
 _EXISTING_FILE = FilePath(exists=True, dir_okay=False)
 T = TypeVar("T")
+RECEIPT_BYTES_MAX: Final = 64 << 20
+"""A receipt has a few kilobytes, and a few hundred bytes more for each node that it compares."""
 
 
 @click.group()
@@ -169,8 +173,12 @@ def committee(rotate: bool, replace: bool, client: Client, as_json: bool) -> Non
 
 def _read(file: Path, kind: type[T]) -> T:
     try:
-        return msgspec.json.decode(decode_text(file.read_bytes()), type=kind)
-    except (OSError, ValueError) as error:
+        # It may be a pipe, as in `weft receipt verify <(curl URL)`.
+        with file.open("rb") as stream:
+            return decode_json(decode_text(read_at_most(stream, RECEIPT_BYTES_MAX)), kind)
+    except OSError as error:
+        raise CommandFailed(f"cannot read {file}: {error.strerror}; pass the file of a receipt") from error
+    except ValueError as error:
         raise CommandFailed(one_sentence(f"{file} is not a valid receipt of this type: {error}")) from error
 
 

@@ -8,9 +8,12 @@ import click
 
 from weft.cli.failure import failures_as_sentences
 from weft.cli.paths import FilePath
+from weft.config.secret_files import FILE_BYTES_MAX
 from weft.dataplane import issue_certificate, make_authority
 from weft.model.errors import BadArgument
 from weft.model.ids import parse_node_id
+from weft.model.text_files import decode_text
+from weft.runtime.bounded_files import read_regular
 
 AUTHORITY_DAYS = 3650
 CERTIFICATE_DAYS = 365
@@ -49,11 +52,13 @@ def issue(directory: Path, name: str, others: tuple[str, ...], days: int) -> Non
         names = tuple(str(parse_node_id(each, "NAME")) for each in (name, *others))
         authority = directory / "ca.key"
         try:
-            authority_key = authority.read_text()
+            authority_key = decode_text(read_regular(authority, FILE_BYTES_MAX))
         except OSError as error:
             raise BadArgument(
                 f"cannot read {authority}: {error.strerror}; create the CA with `weft tls init {directory}`"
             ) from error
+        except ValueError as error:
+            raise BadArgument(f"{authority} is not a key: {error}") from error
         certificate, key = issue_certificate(authority_key, names, now_s=int(time.time()), lasts_s=days * _DAY_S)
         _write_new(directory, {f"{name}.key": key, f"{name}.pem": certificate})
     here = directory.absolute()

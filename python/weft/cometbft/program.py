@@ -8,7 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from weft.config.machine import SETTINGS_BYTES_MAX
 from weft.model.errors import Misconfigured
+from weft.runtime.bounded_files import read_regular
 from weft.runtime.files import replace_file
 
 PINNED: Final = "v0.38.27"
@@ -28,7 +30,7 @@ def find_program(directory: Path | None = None) -> str:
     noted = None
     if directory is not None:
         with suppress(OSError):
-            noted = os.fsdecode((directory / _NOTE).read_bytes())
+            noted = os.fsdecode(read_regular(directory / _NOTE, SETTINGS_BYTES_MAX))
     path = _usable(shutil.which("cometbft") or (noted and shutil.which(noted)) or None)
     if directory is not None and path != noted:
         with suppress(OSError):  # The member's own files then fail too, with the cause.

@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from weft.config.reading import clean
+from weft.model.decoding import decode_count
 from weft.model.errors import Misconfigured
 
 _HOSTS_FILE: Final = Path("/etc/hosts")
@@ -147,9 +148,9 @@ def is_web_url(url: str) -> bool:
 
 def parse_port(text: str, variable: str) -> int:
     """Parse a port; 0 means any. Raises `Misconfigured`, naming the variable."""
-    if not text.isascii() or not text.isdigit() or int(text) > 65_535:
+    if (port := decode_count(text, 65_535)) is None:
         raise Misconfigured(f"{variable} is not a port: {text!r}", variable=variable)
-    return int(text)
+    return port
 
 
 def reachable_host(host: str) -> str:

@@ -14,11 +14,17 @@ from weft.config.addresses import is_base_url, join_address, parse_port
 from weft.config.machine import replace_private_file
 from weft.config.reading import clean, path_of
 from weft.model.chain import ENGINE_PORT, RULES, Chain, ChainMember
-from weft.model.constants import COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_PORT, GIB
+from weft.model.decoding import decode_json
 from weft.model.errors import Misconfigured
+from weft.model.sizes import format_size
+from weft.model.text_files import strip_mark
+from weft.runtime.bounded_files import read_regular
 
 CHAIN_FILE: Final = "chain.json"
 VARIABLE: Final = "WEFT_CHAIN"
+CHAIN_BYTES_MAX: Final = GIB
+"""The file has a snapshot of the cluster, with a few hundred bytes for each object."""
 
 
 class _Version(msgspec.Struct):
@@ -44,14 +50,14 @@ def stored_chain(directory: Path) -> Chain | None:
 def read_chain(path: Path) -> Chain:
     """The chain, also if it has earlier rules: see `check_rules`. Raises `Misconfigured`."""
     try:
-        text = path.read_text(encoding="utf-8-sig")
-        if (rules := msgspec.json.decode(text, type=_Version).rules) > RULES:
+        text = strip_mark(read_regular(path, CHAIN_BYTES_MAX))
+        if (rules := decode_json(text, _Version).rules) > RULES:
             message = f"{path} needs version {rules} of the chain's rules, and this Weft has {RULES}"
             raise Misconfigured(f"{message}; install the version of Weft that founded it", variable=VARIABLE)
-        return msgspec.json.decode(text, type=Chain)
+        return decode_json(text, Chain)
     except OSError as error:
         message = f"cannot read {path}: {error.strerror}; set {VARIABLE} to the file that `weft chain found` wrote"
-    except (msgspec.DecodeError, UnicodeError) as error:
+    except ValueError as error:
         message = f"{path} is not a chain file ({error}); copy it again from the machine that ran `weft chain found`"
     raise Misconfigured(message, variable=VARIABLE)
 
@@ -69,7 +75,13 @@ def check_rules(chain: Chain) -> None:
 
 def write_chain(path: Path, chain: Chain) -> None:
     """Only this user can read the file, because it has the cluster's state. Raises `Misconfigured`."""
-    replace_private_file(path, msgspec.json.format(msgspec.json.encode(chain)) + b"\n")
+    content = msgspec.json.format(msgspec.json.encode(chain)) + b"\n"
+    if len(content) > CHAIN_BYTES_MAX:
+        raise Misconfigured(
+            f"the cluster's state exceeds the {format_size(CHAIN_BYTES_MAX)} of a chain file; delete some objects",
+            variable=VARIABLE,
+        )
+    replace_private_file(path, content)
 
 
 def spell_member(key: str, host: str, port: int, engine_port: int) -> str:

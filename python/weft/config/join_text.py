@@ -15,10 +15,11 @@ import msgspec
 
 from weft.config.addresses import join_address, parse_web_address
 from weft.config.keyring_file import SECRET_FILE, read_keyring
-from weft.config.machine import replace_private_file
+from weft.config.machine import SETTINGS_BYTES_MAX, replace_private_file
 from weft.config.reading import clean
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import Misconfigured
+from weft.runtime.bounded_files import read_regular
 
 _JOURNAL = "journal.sqlite"
 _ENCODED: Final = "weft-hex:"
@@ -103,7 +104,7 @@ def keep_secret(directory: Path, secret: str) -> None:
     """
     path, secret = directory / SECRET_FILE, read_keyring(directory, secret.encode()).current.decode()
     try:
-        known = path.read_text().strip()
+        known = read_regular(path, SETTINGS_BYTES_MAX).decode().strip()
     except (OSError, ValueError):
         known = None
     if known == secret:

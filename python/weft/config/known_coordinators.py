@@ -14,9 +14,11 @@ import msgspec
 
 from weft.config.addresses import is_base_url
 from weft.config.credentials import joined_directory
-from weft.config.machine import replace_private_file
+from weft.config.machine import SETTINGS_BYTES_MAX, replace_private_file
+from weft.model.decoding import decode_json
 from weft.model.errors import Misconfigured
 from weft.model.url_redaction import redact
+from weft.runtime.bounded_files import read_regular
 
 _FILE: Final = "coordinators.json"
 _CLUSTERS_MAX: Final = 16
@@ -45,5 +47,5 @@ def store_coordinators(env: Mapping[str, str], url: str, coordinators: Sequence[
 
 def _read(env: Mapping[str, str]) -> dict[str, list[str]]:
     with suppress(Misconfigured, OSError, ValueError):
-        return msgspec.json.decode((joined_directory(env) / _FILE).read_bytes(), type=dict[str, list[str]])
+        return decode_json(read_regular(joined_directory(env) / _FILE, SETTINGS_BYTES_MAX), dict[str, list[str]])
     return {}

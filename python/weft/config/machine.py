@@ -17,12 +17,16 @@ from weft.config.closed_directory import closed_directory
 from weft.config.reading import text_of
 from weft.config.unmounted_disk import check_disk
 from weft.model.constants import COORDINATOR_PORT
+from weft.model.decoding import decode_json
 from weft.model.errors import Misconfigured
 from weft.model.remedy import with_remedy
 from weft.model.text_files import decode_text
+from weft.runtime.bounded_files import read_regular
 from weft.runtime.files import sync_directory
 
 MACHINE_FILE: Final = "machine.json"
+SETTINGS_BYTES_MAX: Final = 1 << 20
+"""A settings file has a few hundred bytes, and a list of coordinators a few thousand."""
 
 
 class MachineSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -56,14 +60,15 @@ def read_machine(directory: Path) -> MachineSettings | None:
     """The settings that `weft up` kept, or None. Raises `Misconfigured` if they cannot be read."""
     path = directory / MACHINE_FILE
     try:
-        return msgspec.json.decode(decode_text(path.read_bytes()), type=MachineSettings)
+        return decode_json(decode_text(read_regular(path, SETTINGS_BYTES_MAX)), MachineSettings)
     except FileNotFoundError:
         return None
     except PermissionError as error:
         raise closed_directory(directory, error) from error
     except (OSError, ValueError) as error:
+        cause = error.strerror if isinstance(error, OSError) else error
         raise Misconfigured(
-            f"{path} cannot be read: {error}; {_remedy(directory)}", variable="WEFT_DATA_DIR"
+            f"{path} cannot be read: {cause}; {_remedy(directory)}", variable="WEFT_DATA_DIR"
         ) from error
 
 

@@ -69,6 +69,4 @@ def path_of(env: Mapping[str, str], variable: str) -> Path | None:
 
 def trim(text: str) -> str:
     """Remove spaces and invisible marks at both ends, in any order."""
-    while (shorter := text.strip().strip(_INVISIBLE)) != text:
-        text = shorter
-    return text
+    return text.strip(_INVISIBLE + "".join(filter(str.isspace, set(text))))

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from weft.config.reading import text_of
 from weft.model.constants import COUNT_MAX
+from weft.model.decoding import decode_count
 from weft.model.errors import Misconfigured
 
 _YES, _NO = frozenset({"1", "true", "yes", "on"}), frozenset({"", "0", "false", "no", "off"})
@@ -22,12 +23,12 @@ def count_of(env: Mapping[str, str], variable: str, default: int, *, lowest: int
     text = text_of(env, variable)
     if not text:
         return default
-    if not text.isascii() or not text.isdigit() or not lowest <= int(text) <= COUNT_MAX:
+    if (count := decode_count(text)) is None or count < lowest:
         least = "above zero" if lowest else "from zero"
         raise Misconfigured(f"{variable} must be an integer {least}, not {text!r}", variable=variable)
-    if int(text) > highest:
-        raise Misconfigured(f"{variable} must be at most {highest}, not {int(text)}", variable=variable)
-    return int(text)
+    if count > highest:
+        raise Misconfigured(f"{variable} must be at most {highest}, not {count}", variable=variable)
+    return count
 
 
 def choice_of(env: Mapping[str, str], variable: str, choices: tuple[str, ...]) -> str:

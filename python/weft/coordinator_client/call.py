@@ -23,6 +23,7 @@ from weft.api.routes import PATH_HEADER, ROUTES, Route
 from weft.config import advice_for_second_user
 from weft.coordinator_client.interfaces import Request, Response
 from weft.coordinator_client.type_info import prepared
+from weft.model.decoding import decode_json
 from weft.model.errors import (
     BadArgument,
     Failed,
@@ -33,10 +34,13 @@ from weft.model.errors import (
     WeftError,
     from_code,
 )
+from weft.model.url_redaction import redact
 from weft.model.version import VERSION
 
 T = TypeVar("T")
 AT_LEAST: Final = "at_least"
+TARGET_BYTES_MAX: Final = 16 << 10
+"""Names have at most 512 bytes. With a copy in a header, this still fits into the head that a coordinator accepts."""
 _ROUTES: Final = {route.operation: route for route in ROUTES}
 _PARAMETER: Final = re.compile(r"\{(\w+)\}")
 
@@ -63,21 +67,33 @@ class ApiCall(Struct, Generic[T], frozen=True, kw_only=True):
 
 
 def as_request(call: ApiCall[Any], request_id: str, at: str | None = None) -> Request:
-    """The HTTP request of a call."""
-    target = call.route.path.format_map({name: _segment(value) for name, value in call.path.items()})
-    if call.query:
-        target += "?" + urlencode(call.query)
+    """The HTTP request of a call. Raises BadArgument for text that no request can carry."""
+    try:
+        target = _target(call)
+        body = None if call.body is None else msgspec.json.encode(call.body)
+    except UnicodeEncodeError as error:
+        raise BadArgument(f"{redact(error.object)!r} is not valid UTF-8; convert it, or choose another name") from None
     headers = {"accept": "application/json", "weft-request-id": request_id}
     if "%2F" in target:
         # A proxy such as nginx may turn the escaped slashes of a name into separators.
         headers[PATH_HEADER] = target.partition("?")[0]
     if call.token is not None:
         headers["authorization"] = f"Bearer {call.token}"
-    body = None
-    if call.body is not None:
+    if body is not None:
         headers["content-type"] = "application/json"
-        body = msgspec.json.encode(call.body)
     return Request(method=call.route.method, target=target, headers=headers, body=body, at=at, is_pinned=call.is_pinned)
+
+
+def _target(call: ApiCall[Any]) -> str:
+    target = call.route.path.format_map({name: _segment(value) for name, value in call.path.items()})
+    if call.query:
+        target += "?" + urlencode(call.query)
+    if len(target) > TARGET_BYTES_MAX:
+        raise BadArgument(
+            f"a name or key is too long: its URL has {len(target):,} bytes, and the limit is {TARGET_BYTES_MAX:,}; "
+            "use a shorter one"
+        )
+    return target
 
 
 def _segment(value: str) -> str:
@@ -92,8 +108,8 @@ def parse(call: ApiCall[T], response: Response) -> T:
     if call.reply is NoneType and not response.body:
         return cast("T", None)
     try:
-        return msgspec.json.decode(response.body, type=prepared(call.reply))
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        return decode_json(response.body, prepared(call.reply))
+    except msgspec.DecodeError as error:
         raise Failed(
             f"unexpected response to {call.route.method} {call.route.path}; is that a Weft coordinator of this version?"
         ) from error
@@ -113,8 +129,8 @@ class _Envelope(Struct, frozen=True):
 def refusal(response: Response) -> WeftError:
     """The exception for a refusal. An unknown format means that a proxy or another server answered."""
     try:
-        envelope = msgspec.json.decode(response.body, type=prepared(_Envelope))
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+        envelope = decode_json(response.body, prepared(_Envelope))
+    except msgspec.DecodeError:
         envelope = _Envelope()
     sentence = envelope.error or envelope.detail or envelope.message
     if envelope.code is None or sentence is None:

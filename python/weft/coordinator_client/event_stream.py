@@ -13,6 +13,7 @@ from weft.api.events import WATCH_QUIET_MS, EventInfo, decode_event
 from weft.coordinator_client.call import ApiCall, as_request, refusal
 from weft.coordinator_client.interfaces import Request, Response
 from weft.coordinator_client.type_info import prepared
+from weft.model.decoding import UNDECODABLE
 from weft.model.errors import Failed, InvalidField, WeftError
 
 FOLLOW_PAUSE_S: Final = 0.5
@@ -75,7 +76,7 @@ class EventStream:
                 continue
             try:
                 event = decode_event(fields[b"data"])
-            except (msgspec.MsgspecError, UnicodeDecodeError, InvalidField) as error:
+            except (*UNDECODABLE, InvalidField) as error:
                 raise Failed("the stream contains an event unknown to this version of Weft") from error
             self.since = fields.get(b"id", b"").decode("latin-1") or self.since
             yield event

@@ -18,6 +18,7 @@ from weft import config
 from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, POSITION_HEADER, ROLE_HEADER, CoordinatorRole
 from weft.coordinator_client.interfaces import Request, Response
 from weft.model.constants import COORDINATORS_MAX
+from weft.model.decoding import decode_count
 from weft.model.errors import NotReached, Unreachable, WeftError
 from weft.model.url_redaction import redact
 
@@ -80,8 +81,7 @@ class Failover:
         Raises NotReached for a stale read.
         """
         self.learn(request, response.status, response.headers)
-        text = response.headers.get(POSITION_HEADER, "")
-        position = int(text) if text.isdecimal() else 0
+        position = decode_count(response.headers.get(POSITION_HEADER, "")) or 0
         highest = self._note_position(position)
         if response.headers.get(ROLE_HEADER) in (None, CoordinatorRole.WRITER):
             return response

@@ -19,6 +19,7 @@ from weft.model.access import MachineRecord
 from weft.model.attachment import Attachment
 from weft.model.cache import CacheName, CacheRecord
 from weft.model.cluster import Cluster
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import Digest, canonical_bytes
 from weft.model.endpoint import Endpoint
 from weft.model.errors import SnapshotDamaged
@@ -188,7 +189,7 @@ def parse_snapshot(body: bytes, position: Position) -> Snapshot:
     """Decode a snapshot. Raises `SnapshotDamaged` if it cannot be read, or has another format or position."""
     try:
         snapshot = _decoder.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except UNDECODABLE as error:
         raise SnapshotDamaged(
             f"the snapshot at position {position} cannot be read; it was probably written by a newer version of Weft",
             position=position,

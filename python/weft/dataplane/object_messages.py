@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from weft.model.constants import ERROR_LENGTH_MAX
+from weft.model.decoding import UNDECODABLE
 from weft.model.errors import BadFrame, WeftError, from_code
 from weft.model.object import ObjectHash
 
@@ -120,7 +121,7 @@ def decode_request(payload: bytes) -> Request:
     """Decode a request. Raises `BadFrame` for anything else."""
     try:
         request: Request = _requests.decode(payload)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except UNDECODABLE as error:
         raise BadFrame(f"invalid object request: {error}") from error
     return request
 
@@ -129,7 +130,7 @@ def decode_answer(payload: bytes) -> Held | Granted | Staged | Succeeded:
     """Decode an answer. Raises the other side's refusal, and `BadFrame` for anything else."""
     try:
         answer: Answer = _answers.decode(payload)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except UNDECODABLE as error:
         raise BadFrame(f"invalid object response: {error}") from error
     if isinstance(answer, Refused):
         raise from_code(answer.code, answer.message)

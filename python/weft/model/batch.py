@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import Digest, canonical_bytes, log_digest
 from weft.model.errors import JournalDamaged, LaterVersion
 from weft.model.events import Event, TermOpened
@@ -90,7 +91,7 @@ def unseal(body: bytes, position: Position, digest: Digest | None = None) -> Sea
     """
     try:
         batch = _decoder.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except UNDECODABLE as error:
         if (later := _later_version(body, position)) is not None:
             raise later from error
         raise JournalDamaged(f"the batch at position {position} cannot be read", position=position) from error
@@ -113,7 +114,7 @@ def _later_version(body: bytes, position: Position) -> LaterVersion | None:
     """
     try:
         outline = _outline_decoder.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except UNDECODABLE:
         return None
     if outline.position != position:
         return None

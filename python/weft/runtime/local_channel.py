@@ -13,6 +13,7 @@ from typing import Final, Self, TypeVar
 
 import msgspec
 
+from weft.model.decoding import UNDECODABLE
 from weft.runtime.closing import Closeable
 
 T = TypeVar("T")
@@ -64,7 +65,7 @@ class LocalChannel(Closeable):
                 raise OSError(errno.EMFILE, "too many open files; raise `ulimit -n`") if mark else _closed()
         try:
             return msgspec.msgpack.decode(content, type=kind)
-        except msgspec.DecodeError as error:
+        except UNDECODABLE as error:
             raise OSError(errno.EPROTO, f"unexpected message from the other process: {error}") from error
 
     def close(self) -> None:

@@ -10,7 +10,7 @@ import msgspec
 
 from weft.api.errors import NO_SUCH_FIELD
 from weft.model.actor import ACTOR_HEADER, parse_actor
-from weft.model.constants import COUNT_MAX
+from weft.model.decoding import UNDECODABLE, decode_count
 from weft.model.errors import BodyTooLarge, Disconnected, InvalidField, MalformedJson, TimedOut
 from weft.model.ids import Cause, RequestId
 from weft.model.patterns import words_for
@@ -27,9 +27,6 @@ _OF_A_WHOLE_OBJECT: Final = {
     "Object contains unknown field `": NO_SUCH_FIELD,
 }
 """The decoder's messages that name an object instead of its field, and our messages about the field."""
-
-NOT_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""The errors of decoding a body that is not JSON, or is nested too deeply."""
 
 Headers = Iterable[tuple[bytes, bytes]]
 
@@ -151,14 +148,14 @@ def decode_body(decoder: msgspec.json.Decoder[Any], raw: bytes) -> Any:
         # The decoder stops at the first wrong field, and has not seen yet whether the rest is valid JSON.
         _decode_anything(raw)
         raise invalid_field(error, kind=decoder.type) from error
-    except NOT_JSON as error:
+    except UNDECODABLE as error:
         raise MalformedJson(f"the body is not JSON: {error}") from error
 
 
 def _decode_anything(raw: bytes) -> None:
     try:
         msgspec.json.decode(raw)
-    except NOT_JSON as error:
+    except UNDECODABLE as error:
         raise MalformedJson(f"the body is not JSON: {error}") from error
 
 
@@ -183,9 +180,9 @@ def take_at_least(fields: dict[str, str]) -> int | None:
     text = fields.pop(AT_LEAST, None)
     if text is None:
         return None
-    if not text.isascii() or not text.isdigit() or int(text) > COUNT_MAX:
+    if (position := decode_count(text)) is None:
         raise InvalidField(f"{AT_LEAST} must be a log position", field=AT_LEAST)
-    return int(text)
+    return position
 
 
 def invalid_field(error: msgspec.ValidationError, within: str = "", kind: Any = None) -> InvalidField:

@@ -10,6 +10,7 @@ from weft.cli.failure import CommandFailed
 from weft.cli.job.allocation import Component, expand_hosts
 from weft.coordinator_client.type_info import prepared
 from weft.model.constants import MIB
+from weft.model.decoding import decode_json
 
 JOB: Final = "WEFT_JOB"
 
@@ -46,7 +47,7 @@ def read_job(env: Mapping[str, str], coordinator: str | None) -> JobDescription 
     if not (text := config.text_of(env, JOB)):
         return None
     try:
-        job = msgspec.json.decode(text, type=prepared(JobDescription))
+        job = decode_json(text, prepared(JobDescription))
     except msgspec.DecodeError as error:
         raise CommandFailed(f"{JOB} is not as `weft job` sets it ({error}); unset it") from None
     return job if (coordinator or config.coordinator_url(env)).rstrip("/") == job.coordinator else None

@@ -7,6 +7,8 @@ from typing import Final, Self
 
 import msgspec
 
+from weft.model.decoding import decode_json
+
 SWAP_FILE: Final = "swap"
 
 
@@ -31,7 +33,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     @classmethod
     def parse(cls, text: str | bytes) -> Self:
         """Read a description. Raises msgspec.DecodeError."""
-        return msgspec.json.decode(text, type=cls)
+        return decode_json(text, cls)
 
     def start(self, module: str) -> subprocess.Popen[str]:
         """Start a module of this package with the description, in a session of its own and with pipes to talk to it."""

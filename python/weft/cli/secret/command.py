@@ -18,6 +18,7 @@ from weft.cli.output import console, new_table, print_json
 from weft.cli.secret.recipients import as_recipient, remaining_steps, warnings
 from weft.cli.secret.rotation import Rotator, plan_rotation, read_status, settled_status
 from weft.client import Client
+from weft.config.secret_files import FILE_BYTES_MAX
 from weft.coordinator_client.own_actor import own_actor
 from weft.coordinator_client.system_clock import SyncSystemClock
 from weft.dataplane.encryption import requires_encryption
@@ -25,6 +26,8 @@ from weft.keys.machine_key import read_machine_key
 from weft.model.access import Recipient, fingerprint
 from weft.model.grant import read_only_token
 from weft.model.keyring import RANDOM_BYTES, Phase, serial_of
+from weft.model.text_files import decode_text
+from weft.runtime.bounded_files import read_at_most
 
 
 @click.group()
@@ -107,7 +110,7 @@ def set_secret() -> None:
 
     It is read from standard input. Running nodes and programs pick it up, and keep their memory.
     """
-    typed = str(click.prompt("Secret", hide_input=True, err=True)) if sys.stdin.isatty() else sys.stdin.read()
+    typed = str(click.prompt("Secret", hide_input=True, err=True)) if sys.stdin.isatty() else _piped_secret()
     text = config.clean_invitation(typed).partition("@")[0]
     with failures_as_sentences():
         before = config.require_secret(os.environ)
@@ -157,3 +160,11 @@ def _print_holders(holders: Sequence[Holder]) -> None:
         since = "-" if one.since_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(one.since_ms / 1_000))
         table.add_row(title(one), one.status, one.address or "-", fingerprint(one.key) if one.key else "-", since)
     console().print(table)
+
+
+def _piped_secret() -> str:
+    try:
+        return decode_text(read_at_most(sys.stdin.buffer, FILE_BYTES_MAX))
+    except (OSError, ValueError) as error:
+        cause = error.strerror if isinstance(error, OSError) else error
+        raise CommandFailed(f"standard input is not a secret: {cause}") from error

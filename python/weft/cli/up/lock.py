@@ -20,6 +20,7 @@ import msgspec
 
 from weft import config
 from weft.cli.failure import CommandFailed
+from weft.model.decoding import decode_json
 from weft.runtime.child_process import boot_id, start_ticks
 from weft.runtime.presence import Presence, holder_elsewhere
 
@@ -134,7 +135,7 @@ def _read_record(path: Path) -> _Record | None:
     """What the holder wrote, or None: earlier versions wrote nothing."""
     try:
         with path.open("rb") as file:
-            return msgspec.json.decode(file.read(_RECORD_BYTES_MAX), type=_Record)
+            return decode_json(file.read(_RECORD_BYTES_MAX), _Record)
     except (OSError, msgspec.DecodeError):
         return None
 

@@ -22,6 +22,7 @@ from weft.client.formats.npy import read_block, write_elements
 from weft.client.formats.recognition import format_of
 from weft.client.objects.file_target import Write
 from weft.coordinator_client.type_info import prepared
+from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument
 from weft.model.text_files import decode_text
 
@@ -69,7 +70,7 @@ def read_weight_map(index: Location) -> dict[str, str]:
     with index.open() as file:
         text = decode_text(file.read(_HEADER_BYTES_MAX))
     try:
-        return msgspec.json.decode(text, type=prepared(_Index)).weight_map
+        return decode_json(text, prepared(_Index)).weight_map
     except msgspec.DecodeError as error:
         raise ValueError(
             f"{index.name} is not the index of a sharded model, the only JSON that loads: {error}"
@@ -122,7 +123,7 @@ class TensorReader(ExitStack):
         first_byte = _LENGTH_BYTES + length
         check_size(size_bytes, first_byte)
         try:
-            header = msgspec.json.decode(read_bytes(file, length), type=prepared(dict[str, Any]))
+            header = decode_json(read_bytes(file, length), prepared(dict[str, Any]))
             metadata = msgspec.convert(
                 {} if (notes := header.pop(_METADATA, None)) is None else notes, prepared(dict[str, str])
             )

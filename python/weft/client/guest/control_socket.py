@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from weft.coordinator_client.type_info import prepared
+from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument, Unreachable
 from weft.runtime.closing import Closeable
 
@@ -77,7 +78,7 @@ class ControlSocket(Closeable):
             request = None
             with contextlib.suppress(OSError, msgspec.DecodeError):
                 if _is_trusted(connection):
-                    request = msgspec.json.decode(_read_line(connection), type=prepared(GuestRequest))
+                    request = decode_json(_read_line(connection), prepared(GuestRequest))
             received = None if request is None else Received(request, connection)
             yield received if received and not received.is_given_up else None
 
@@ -114,7 +115,7 @@ def ask_guest(name: str, request: GuestRequest, timeout_s: float) -> GuestAnswer
             if not _is_trusted(connection):
                 raise Unreachable(f"another user's program is impersonating guest {name!r}")
             connection.sendall(msgspec.json.encode(request) + b"\n")
-            return msgspec.json.decode(_read_line(connection), type=prepared(GuestAnswer))
+            return decode_json(_read_line(connection), prepared(GuestAnswer))
         except ConnectionRefusedError:
             raise Unreachable(
                 f"no guest called {name!r} runs on this machine; `weft guest list` shows where each runs"

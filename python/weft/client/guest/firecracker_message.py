@@ -14,6 +14,7 @@ from typing import Final, Self
 import msgspec
 
 from weft.coordinator_client.type_info import prepared
+from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument, TimedOut
 
 # A guest has a handful of parts, of 150 bytes each.
@@ -99,7 +100,7 @@ def _is_memfd(descriptor: int) -> bool:
 def _parse(text: bytes) -> list[_Part] | None:
     """The parts, or None as long as the text is not complete."""
     try:
-        return msgspec.json.decode(text, type=prepared(list[_Part]))
+        return decode_json(text, prepared(list[_Part]))
     except msgspec.ValidationError as error:
         raise BadArgument(f"the VMM's description of its guest's memory is wrong: {error}") from error
     except msgspec.DecodeError:

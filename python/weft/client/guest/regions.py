@@ -9,6 +9,7 @@ from typing import Final
 from weft.client.cluster import Cluster
 from weft.client.guest.saved_guest import STATE_BYTES_MAX
 from weft.client.regions.region import Region
+from weft.model.decoding import decode_count
 from weft.model.errors import BadArgument, RegionInUse, RegionNotFound, TimedOut, WeftError
 from weft.model.region import GUEST_PREFIX
 from weft.model.sizes import format_sizes
@@ -17,6 +18,8 @@ _WAITING_PREFIX: Final = "guest-next/"
 _SIGN_BYTES: Final = 4096
 # The guest stands still while this is looked at, so a look should be short.
 _LOOKED_S: Final = 0.01
+
+_PID_MAX: Final = 2**31 - 1
 
 
 def region_of(name: str) -> str:
@@ -97,8 +100,7 @@ def guest_of(holder: str) -> str:
 
 def process_of(holder: str) -> int | None:
     """The process in the name of an attachment's holder."""
-    number = holder.rpartition(":")[2].rpartition("-")[2]
-    return int(number) if number.isdecimal() else None
+    return decode_count(holder.rpartition(":")[2].rpartition("-")[2], _PID_MAX)
 
 
 def processes_here(region: Region, machine: str) -> list[int]:

@@ -10,6 +10,7 @@ import msgspec
 
 from weft.client.regions.attachment import Attachment
 from weft.coordinator_client.type_info import prepared
+from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument
 from weft.model.sizes import format_size
 
@@ -43,7 +44,7 @@ def find_state(attachment: Attachment) -> bytes | None:
     if start <= 0:
         return None
     try:
-        header = msgspec.json.decode(attachment.read(start, _HEADER_BYTES).rstrip(b" "), type=prepared(_Header))
+        header = decode_json(attachment.read(start, _HEADER_BYTES).rstrip(b" "), prepared(_Header))
     except msgspec.DecodeError:
         return None
     if not 0 < header.state_bytes <= STATE_BYTES_MAX - _HEADER_BYTES:

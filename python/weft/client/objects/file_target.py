@@ -21,6 +21,7 @@ from typing import Any, BinaryIO
 from typing_extensions import Buffer
 
 from weft.client.objects.temporary_files import full_disk_explained, temporary_file
+from weft.model.decoding import decode_count
 from weft.model.errors import BadArgument, WeftError
 from weft.model.object import CHUNK_BYTES
 from weft.runtime.files import sync_directory
@@ -33,6 +34,7 @@ Produce = Callable[[Write], None]
 """Passes the content on in order, part by part."""
 
 _WRITEBACK_BYTES = 64 << 20
+_DESCRIPTOR_MAX = 2**31 - 1
 _LINKS_MAX = 40
 """As many links as Linux follows in one path."""
 
@@ -119,8 +121,8 @@ def own_descriptor(path: "str | os.PathLike[str]") -> int | None:
     path = Path(path)
     own_files = f"/proc/{os.getpid()}/fd"
     for _ in range(_LINKS_MAX):
-        if os.path.realpath(path.parent) == own_files and path.name.isdecimal():
-            return int(path.name)
+        if os.path.realpath(path.parent) == own_files:
+            return decode_count(path.name, _DESCRIPTOR_MAX)
         if not path.is_symlink():
             return None
         path = path.parent / path.readlink()

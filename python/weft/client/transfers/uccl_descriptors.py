@@ -17,6 +17,7 @@ from msgspec import Struct, field
 
 from weft.dataplane.buffers import memory_of
 from weft.dataplane.gpu_memory import gpu_memory_of
+from weft.model.decoding import UNDECODABLE
 from weft.model.errors import BadArgument
 
 DESCRIPTORS_MAX: Final = 65_536
@@ -46,7 +47,7 @@ def deserialize(data: bytes) -> list[XferDesc]:
     """Decode the result of `serialize`. Raises `BadArgument` for anything else."""
     try:
         found = _decoder.decode(data)
-    except (msgspec.MsgspecError, TypeError) as error:
+    except (*UNDECODABLE, TypeError) as error:
         raise BadArgument(f"these are not descriptors: {error}; pass the result of get_serialized_descs") from error
     if len(found) > DESCRIPTORS_MAX:
         raise BadArgument(f"{len(found)} descriptors are more than the {DESCRIPTORS_MAX} allowed per transfer")

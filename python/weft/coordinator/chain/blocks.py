@@ -22,6 +22,7 @@ from weft.model.actor import parse_actor
 from weft.model.batch import Batch, Entry
 from weft.model.chain import Chain
 from weft.model.constants import MIB
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes, log_digest
 from weft.model.errors import BatchTooLarge, Internal, InvalidField, RotationRefused, Unavailable, WeftError
 from weft.model.events import Event, MachineBanned, RotationAdvanced
@@ -221,7 +222,7 @@ def _open(submitted: Submitted) -> tuple[commands.Command, str]:
         raise InvalidField("the request id or the actor is malformed", field="cause")
     try:
         command: commands.Command = _command_decoder.decode(submitted.command)
-    except msgspec.DecodeError as error:
+    except UNDECODABLE as error:
         raise InvalidField(f"the command is malformed: {error}", field="command") from None
     if canonical_bytes(command) != submitted.command:
         raise InvalidField("the command is not in canonical form", field="command")

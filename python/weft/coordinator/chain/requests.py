@@ -7,6 +7,7 @@ from msgspec import Meta
 
 from weft.coordinator.writer.writer import BATCH_COMMANDS_MAX
 from weft.model.chain import Chain
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import BadSignature
 from weft.model.ids import NodeId, Term
@@ -72,6 +73,6 @@ def open_request(transaction: bytes, chain: Chain) -> Request | None:
         if request.chain != chain.chain_id or request.member >= len(chain.members):
             return None
         verify(PublicKey(bytes.fromhex(chain.members[request.member].key)), Domain.CHAIN, body, signature)
-    except (msgspec.DecodeError, UnicodeDecodeError, BadSignature):
+    except (*UNDECODABLE, BadSignature):
         return None
     return request

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import BadMessage, BadSignature
 from weft.model.ids import ClusterId
@@ -189,7 +190,7 @@ class Post:
         """Check who sent an envelope. With `for_anyone`, it may be for another coordinator. Raises `BadMessage`."""
         try:
             envelope = _envelopes.decode(data)
-        except NOT_MSGPACK as error:
+        except UNDECODABLE as error:
             raise BadMessage("this is not a message between coordinators", check="format") from error
         covered = envelope.covered
         if not any(hmac.compare_digest(envelope.code, _code(secret, covered)) for secret in self._accepted):
@@ -222,7 +223,6 @@ def read_reply(envelope: PeerEnvelope) -> Reply:
     return _decode(_replies, envelope)  # type: ignore[no-any-return]
 
 
-NOT_MSGPACK: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 _envelopes: Final = msgspec.msgpack.Decoder(PeerEnvelope)
 _requests: Final = msgspec.msgpack.Decoder(Request)
 _replies: Final = msgspec.msgpack.Decoder(Reply)
@@ -231,5 +231,5 @@ _replies: Final = msgspec.msgpack.Decoder(Reply)
 def _decode(decoder: "msgspec.msgpack.Decoder[Any]", envelope: PeerEnvelope) -> Any:
     try:
         return decoder.decode(envelope.body)
-    except NOT_MSGPACK as error:
+    except UNDECODABLE as error:
         raise BadMessage(f"{envelope.sender.hex()} sent a message of an unknown kind", check="format") from error

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from weft.coordinator.committee.messages import ID_BYTES, Describe, Post, Reply, Request, RequestRefused, read_reply
+from weft.model.decoding import decode_json
 from weft.model.errors import BadMessage, Failed, TimedOut, VoteRefused, WeftError
 from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Answer, Clock, Http, Random
@@ -148,7 +149,7 @@ class CommitteePeers:
 def _parse_answer(address: str, answer: Answer) -> bytes:
     """The envelope in an HTTP answer. Raises `Failed` or `BadMessage`."""
     try:
-        body = msgspec.json.decode(answer.body, type=dict[str, object])
+        body = decode_json(answer.body, dict[str, object])
         if answer.status == 200:
             return base64.b64decode(str(body["envelope"]), validate=True)
     except (msgspec.DecodeError, KeyError, ValueError) as error:

@@ -36,6 +36,7 @@ from weft.coordinator.writer.writer import Writer
 from weft.core.node import existing_node
 from weft.model.commands import RemoveNode
 from weft.model.constants import REQUEST_MS_MAX
+from weft.model.decoding import UNDECODABLE
 from weft.model.engine_pool import LOCAL, PoolSnapshot
 from weft.model.errors import BodyTooLarge, CloudProfileOff, InvalidField, NotFound, TimedOut, WeftError
 from weft.model.events import NodeRegistered
@@ -43,7 +44,6 @@ from weft.model.ids import NodeId, parse_node_id
 from weft.model.node import Node, NodeStatus
 from weft.runtime.interfaces import Clock
 from weft.serve import Call, Handler
-from weft.serve.request import NOT_JSON
 from weft.telemetry import Log
 
 CLOUD_VARIABLE = "ORCHESTRATORD_CLOUD_PROFILE"
@@ -283,7 +283,7 @@ async def _node_named(call: Call, route: Route) -> str | None:
         return None
     try:
         return msgspec.json.decode(await call.read(route.body_bytes_max, REQUEST_MS_MAX), type=_Named).node_id
-    except (BodyTooLarge, TimedOut, *NOT_JSON):
+    except (BodyTooLarge, TimedOut, *UNDECODABLE):
         return None
 
 

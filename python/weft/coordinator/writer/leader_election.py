@@ -32,6 +32,7 @@ import msgspec
 from weft.coordinator.writer.writer import Writer
 from weft.journal import SharedJournal
 from weft.journal.incomplete_mark import check_filled, read_filling
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import JournalDamaged, JournalFailed, JournalTrimmed
 from weft.model.ids import Term
@@ -255,5 +256,5 @@ def _parse(sign: bytes) -> Pulse | None:
     """Decode a pulse; None for one of another version, which still counts as a sign of life."""
     try:
         return _decoder.decode(sign)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except UNDECODABLE:
         return None

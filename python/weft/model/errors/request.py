@@ -3,6 +3,7 @@
 # ruff: noqa: N818 — errors name the situation, and the situation is not called "error".
 
 from weft.model.errors.tree import Failed, Invalid, NotFound, Rejected, Unauthorized
+from weft.model.shortening import shortened
 from weft.model.url_redaction import redact
 
 
@@ -67,7 +68,7 @@ class Misconfigured(Rejected, code="misconfigured"):
 
     def __init__(self, message: str, /, **facts: object) -> None:
         # Many messages repeat the setting, which may be a URL.
-        super().__init__(redact(message), **facts)
+        super().__init__(redact(shortened(message)), **facts)
 
 
 class NotReached(Failed, code="NOT_REACHED", temporary=True):

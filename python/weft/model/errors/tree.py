@@ -4,6 +4,8 @@
 
 from typing import Any, ClassVar
 
+from weft.model.shortening import shortened
+
 
 class WeftError(Exception):
     """The base class of all Weft errors. `facts` holds the values in the message, by name.
@@ -22,9 +24,9 @@ class WeftError(Exception):
             cls.temporary = temporary
 
     def __init__(self, message: str, /, **facts: Any) -> None:
-        super().__init__(message)
-        self.message = message
-        self.facts: dict[str, Any] = facts
+        self.message = shortened(message)
+        self.facts = {name: shortened(fact) if isinstance(fact, str) else fact for name, fact in facts.items()}
+        super().__init__(self.message)
 
     def __getattr__(self, name: str) -> Any:
         """Facts read as fields: `error.region`, `error.wanted_bytes`."""
