@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ import msgspec
 import pytest
 
 from weft.api.engine_nodes import PoolBody, pool_to_body
-from weft.engine_files import EnginePools, Handoff, HandoffDirectory, process_is_alive, write_handoff
+from weft.engine_files import FILES_MAX, EnginePools, Handoff, HandoffDirectory, process_is_alive, write_handoff
 
 HANDOFF: dict[str, Any] = {
     "pool_id": "pool-0",
@@ -255,7 +256,7 @@ def test_largest_accepted_values_are_valid_in_heartbeats(machine: Machine, field
         ('{"pool_id": "pool-0"', "truncated"),
         ('{"pool_id": "pool-0"}', "url"),
         ('{"url": "http://h", "slots_total": "four"}', "slots_total"),
-        ('{"url": "http://h"}' + " " * 65_536, "65536 bytes"),
+        ('{"url": "http://h"}' + " " * 65_536, "64.0 KiB"),
     ],
 )
 def test_unreadable_file_is_reported_once_with_reason(machine: Machine, text: str, why: str) -> None:
@@ -301,3 +302,48 @@ def test_file_saved_by_powershell_or_notepad_is_read(machine: Machine) -> None:
     machine.write(text="\ufeff" + json.dumps({**HANDOFF, "slots_total": 4.0}))
     machine.read_files()
     assert [(pool.ready, pool.slots_total) for pool in machine.pools.snapshots()] == [(True, 4)]
+
+
+@pytest.mark.parametrize(
+    ("make", "why"),
+    [
+        (os.mkfifo, "it is a pipe or a device, not a regular file"),
+        (lambda path: path.symlink_to("/dev/zero"), "it is a pipe or a device, not a regular file"),
+        (lambda path: path.write_text('{"x": ' + "[" * 20_000 + "]" * 20_000 + "}"), "it is nested too deeply"),
+    ],
+)
+def test_odd_file_is_reported_and_hides_no_engine(machine: Machine, make: Callable[[Path], object], why: str) -> None:
+    machine.write("pool.json")
+    make(machine.path / "a.json")
+    for _ in range(3):
+        machine.read_files()
+    assert (machine.ready(), machine.reports) == ({"pool-0": True}, [f"a.json: {why}"])
+
+
+@pytest.mark.parametrize("stale", ["{}", '{"url": "http://a", "pid": 8}'])
+def test_300_stale_files_hide_no_engine(machine: Machine, stale: str) -> None:
+    for number in range(300):
+        machine.write(f"old{number}.json", stale)
+    machine.write("pool.json")
+    machine.read_files()
+    assert machine.ready() == {"pool-0": True}
+
+
+def test_newest_engines_are_kept_with_one_warning(machine: Machine) -> None:
+    machine.pools = EnginePools(remark=machine.reports.append)
+    for number in range(300):
+        machine.write(f"old{number}.json", pool_id=f"old{number}")
+        os.utime(machine.path / f"old{number}.json", (1, 1))
+    machine.write("pool.json")
+    assert [machine.read_files(), machine.read_files()] == [True, False]
+    [warning] = machine.reports
+    assert machine.ready()["pool-0"]
+    assert "301 engines, and at most 256" in warning
+
+
+def test_too_many_files_are_reported_once(machine: Machine) -> None:
+    for number in range(FILES_MAX + 5):
+        machine.write(f"{number}.json")
+    assert [len(machine.directory.read()) for _ in range(2)] == [FILES_MAX] * 2
+    [warning] = machine.reports
+    assert "at most 1,024 files" in warning

@@ -15,8 +15,9 @@ This file only reads and interprets. The processes that use it decide how often 
 
 import os
 from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -31,10 +32,15 @@ from weft.model.engine_pool import (
     Seat,
     parse_device_mask,
 )
+from weft.model.shortening import shortened
 from weft.model.text_files import strip_mark
+from weft.runtime.bounded_files import read_regular
 
 FILE_BYTES_MAX: Final = 65_536
 """A handoff file has a few hundred bytes. A much longer file is something else."""
+
+FILES_MAX: Final = 4 * POOLS_MAX
+"""Leaves room for the files of engines that were killed. Each file is checked at every read."""
 
 _FAILED_READS_MAX: Final = 2
 """A file is reported after this many reads with the same error. A file that is being written is complete by then."""
@@ -69,13 +75,20 @@ class Handoff(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HandoffFile(msgspec.Struct, frozen=True, kw_only=True):
-    """A file's name, and its content when it was last valid."""
+    """A file's name, and its content and time when it was last valid."""
 
     name: str
     handoff: Handoff
+    modified_ns: int = 0
 
 
-Stamp = tuple[int, int, int]
+class Stamp(NamedTuple):
+    """Differs after a file was changed or replaced."""
+
+    modified_ns: int
+    size_bytes: int
+    inode: int
+
 
 # Not strict: PowerShell writes a whole number as 4.0.
 _decoder: Final = msgspec.json.Decoder(Handoff, strict=False)
@@ -85,64 +98,81 @@ class HandoffDirectory:
     """Reads a directory of handoff files. An unchanged file is not read again.
 
     `refuse` is called once for a file that cannot be read, with the reason. It is called only if the file is unchanged
-    at the next read, since a half-written file will have changed by then.
+    at the next read, since a half-written file will have changed by then. It is also called for the first file beyond
+    `FILES_MAX`.
     """
 
-    def __init__(self, path: Path, refuse: Callable[[Path, str], None] | None = None) -> None:
+    def __init__(self, path: Path, refuse: Callable[[Path, str], None] = lambda _path, _why: None) -> None:
         self._path = path
         self._refuse = refuse
         self._read: dict[str, tuple[Stamp, Handoff]] = {}
         self._unreadable: dict[str, tuple[Stamp, int]] = {}
+        self._was_full = False
 
     def read(self) -> list[HandoffFile]:
         """Read the current files, sorted by name. A missing directory has none."""
+        names = self._names()
+        self._read = {name: found for name in sorted(names) if (found := self._read_changed(name)) is not None}
+        self._unreadable = {name: one for name, one in self._unreadable.items() if name in names}
+        return [
+            HandoffFile(name=name, handoff=handoff, modified_ns=stamp.modified_ns)
+            for name, (stamp, handoff) in self._read.items()
+        ]
+
+    def _names(self) -> set[str]:
         try:
-            names = sorted(entry.name for entry in self._path.iterdir() if entry.suffix == ".json")
+            with os.scandir(self._path) as entries:
+                names = list(islice((one.name for one in entries if one.name.endswith(".json")), FILES_MAX + 1))
         except OSError:
             names = []
-        kept: dict[str, tuple[Stamp, Handoff]] = {}
-        for name in names[:POOLS_MAX]:
-            found = self._read_changed(name)
-            if found is not None:
-                kept[name] = found
-        self._read = kept
-        self._unreadable = {name: one for name, one in self._unreadable.items() if name in names}
-        return [HandoffFile(name=name, handoff=handoff) for name, (_, handoff) in kept.items()]
+        is_full = len(names) > FILES_MAX
+        if is_full and not self._was_full:
+            why = f"at most {FILES_MAX:,} files of its directory are read; remove those of engines that have exited"
+            self._refuse(self._path / names[-1], why)
+        self._was_full = is_full
+        return set(names[:FILES_MAX])
 
     def _read_changed(self, name: str) -> tuple[Stamp, Handoff] | None:
-        known = self._read.get(name)
+        path, known = self._path / name, self._read.get(name)
         try:
-            with (self._path / name).open("rb") as file:
-                status = os.fstat(file.fileno())
-                stamp = (status.st_mtime_ns, status.st_size, status.st_ino)
-                if known is not None and known[0] == stamp:
-                    return known
-                raw = file.read(FILE_BYTES_MAX + 1)
+            status = path.stat()
         except OSError:
             return None
-        try:
-            if len(raw) > FILE_BYTES_MAX:
-                raise msgspec.DecodeError(f"it exceeds {FILE_BYTES_MAX} bytes")
-            handoff = _decoder.decode(strip_mark(raw))
-        except (msgspec.DecodeError, ValueError) as error:
-            # Most likely the file is half written. Its last valid content is used until it is valid again.
-            before, looks = self._unreadable.get(name, (stamp, 0))
-            looks = looks + 1 if before == stamp else 1
-            self._unreadable[name] = stamp, looks
-            if looks == _FAILED_READS_MAX and self._refuse is not None:
-                self._refuse(self._path / name, str(error))
+        stamp = Stamp(status.st_mtime_ns, status.st_size, status.st_ino)
+        if known is not None and known[0] == stamp:
             return known
-        self._unreadable.pop(name, None)
-        return stamp, handoff
+        try:
+            handoff = _decoder.decode(strip_mark(read_regular(path, FILE_BYTES_MAX)))
+        except OSError as error:
+            self._note_failure(path, stamp, error.strerror or str(error))
+        except RecursionError:
+            self._note_failure(path, stamp, "it is nested too deeply")
+        except ValueError as error:
+            self._note_failure(path, stamp, shortened(str(error)))
+        else:
+            self._unreadable.pop(name, None)
+            return stamp, handoff
+        # Most likely the file is half written. Its last valid content is used until it is valid again.
+        return known
+
+    def _note_failure(self, path: Path, stamp: Stamp, why: str) -> None:
+        before, looks = self._unreadable.get(path.name, (stamp, 0))
+        looks = looks + 1 if before == stamp else 1
+        self._unreadable[path.name] = stamp, looks
+        if looks == _FAILED_READS_MAX:
+            self._refuse(path, why)
 
 
 class EnginePools:
     """The pools of one machine, according to its handoff files.
 
-    `promised` are pools that are shown, as not ready, even before any engine has started.
+    `promised` are pools that are shown, as not ready, even before any engine has started. `remark` gets a warning when
+    the files describe more than `POOLS_MAX` replicas.
     """
 
-    def __init__(self, promised: Iterable[str] = ()) -> None:
+    def __init__(self, promised: Iterable[str] = (), remark: Callable[[str], None] = lambda _: None) -> None:
+        self._remark = remark
+        self._was_full = False
         self._pools: dict[Seat, PoolSnapshot] = {one.seat: one for one in map(_empty, promised)}
 
     def see(self, files: Iterable[HandoffFile], is_alive: Callable[[int], bool]) -> bool:
@@ -151,17 +181,24 @@ class EnginePools:
         A pool without a file of a running engine is not ready. If two files describe the same replica, the last one by
         name counts, because a replaced engine may leave its file behind.
         """
-        living = [one.handoff for one in files if one.handoff.pid is None or is_alive(one.handoff.pid)]
-        seen = {snapshot.seat: snapshot for snapshot in map(to_snapshot, living)}
+        living = (one for one in files if one.handoff.pid is None or is_alive(one.handoff.pid))
+        by_seat = {(one.handoff.pool_id, one.handoff.replica_id): one for one in living}
+        if len(by_seat) > POOLS_MAX and not self._was_full:
+            self._remark(
+                f"the handoff files describe {len(by_seat)} engines, and at most {POOLS_MAX} get work, the newest "
+                "ones; remove the files of engines that have exited"
+            )
+        self._was_full = len(by_seat) > POOLS_MAX
+        newest = sorted(by_seat.items(), key=lambda item: -item[1].modified_ns)
+        seen = {seat: to_snapshot(one.handoff) for seat, one in newest}
         described = {pool_id for pool_id, _ in seen}
         for pool in self._pools.values():
             if pool.pool_id not in described:
                 described.add(pool.pool_id)
                 seen[pool.seat] = _unready(pool)
-        changed = seen != self._pools
         # Ready replicas come first, so that the limit never drops one in favour of one that is gone.
-        self._pools = dict(list(seen.items())[:POOLS_MAX])
-        return changed
+        before, self._pools = self._pools, dict(islice(seen.items(), POOLS_MAX))
+        return self._pools != before
 
     def snapshots(self, *, draining: bool = False) -> list[PoolSnapshot]:
         """All replicas of all pools, sorted. With `draining`, all are marked as draining."""

@@ -57,7 +57,7 @@ class Engines:
 
         self._read = read or HandoffDirectory(settings.runtime_dir, refuse).read
         self._reporter = PoolReporter(remark)
-        self._pools = EnginePools(settings.pool_ids)
+        self._pools = EnginePools(settings.pool_ids, remark)
         self._health = EngineHealth(changed, remark)
         self._interval_s = settings.watch_interval_ms / 1_000
         self._changed = changed

@@ -26,7 +26,7 @@ class HandoffWatch:
         self._report = report
         self._is_alive = is_alive
         self._interval_s = interval_ms / 1_000
-        self._pools = EnginePools()
+        self._pools = EnginePools(remark=remark)
         self._health = EngineHealth(self.check, remark)
 
     def check(self) -> None:
