@@ -103,3 +103,21 @@ def test_member_of_a_chain_remembers_its_engine_for_the_service(
     assert "WEFT_CHAIN" not in (directory / service.SETTINGS_FILE).read_text(), "the file may be deleted or outdated"
     monkeypatch.setenv("PATH", "/nowhere")
     assert find_program(config.data_directory(os.environ)) == str(program)
+
+
+@pytest.mark.parametrize("name", ['a"b', "a\\tb", "a\nExecStartPre=/bin/true\n#", "caf\udce9"])
+@pytest.mark.parametrize("command", ["show", "install"])
+def test_path_that_no_unit_can_name_is_refused(
+    systemctl: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, command: str
+) -> None:
+    monkeypatch.setenv("WEFT_DATA_DIR", str(tmp_path / name))
+    result = CliRunner().invoke(weft, ["service", command])
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "a systemd unit cannot name" in result.stderr
+    assert not (tmp_path / name).exists()
+
+
+def test_unit_escapes_specifiers_and_wildcards(tmp_path: Path) -> None:
+    lines = service.unit(tmp_path / "ada's 100% [1]").splitlines()
+    assert f'Environment="WEFT_DATA_DIR={tmp_path}/ada\'s 100%% [1]"' in lines
+    assert f"EnvironmentFile=-{tmp_path}/ada's 100%% [[]1]/service.env" in lines

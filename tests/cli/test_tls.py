@@ -1,6 +1,7 @@
 """`weft tls`: the certificates that it creates work, and existing files are protected."""
 
 import os
+import shlex
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -118,3 +119,11 @@ def test_join_mentions_tls_when_configured(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setenv("WEFT_TLS_CERT", "/certs/a.pem")
     assert "weft tls issue" in lines()
     assert "WEFT_TLS_KEY" in lines()
+
+
+def test_printed_commands_can_be_pasted(tmp_path: Path) -> None:
+    directory = tmp_path / "ada's ca"
+    printed = invoke("init", directory).stdout.partition("each machine: ")[2]
+    assert shlex.split(printed) == ["weft", "tls", "issue", str(directory), "NAME"]
+    printed = invoke("issue", directory, "ada").stdout.splitlines()[1]
+    assert dict(word.split("=") for word in shlex.split(printed)) == variables(directory, "ada")

@@ -5,8 +5,6 @@ node before the coordinator.
 """
 
 import os
-import re
-import shlex
 import subprocess
 import sys
 from contextlib import suppress
@@ -28,11 +26,11 @@ from weft.cometbft.program import find_program
 from weft.config.chain import is_member
 from weft.model.constants import MIGRATION_S_MAX
 from weft.model.errors import Misconfigured
+from weft.model.escaping import environment_file_value, quote_word, unit_path, unit_pattern
 
 UNIT: Final = "weft.service"
 SETTINGS_FILE: Final = "service.env"
 """In the data directory: the settings of the shell in which the service was installed."""
-_PLAIN: Final = re.compile(r"[\w@%+=:,./~-]+", re.ASCII)
 _SYSTEM: Final = Path("/etc/systemd/system")
 _COMMAND_S: Final = 120.0
 """Longer than systemd waits for a service to start or to end."""
@@ -56,7 +54,8 @@ def install(
         directory = config.data_directory(os.environ).absolute()
         flags = Flags(invitation=invitation, lend=lend, name=name, host=host, port=port, no_encryption=no_encryption)
         invited = parse_flags(flags)
-        # Without systemd, this fails before anything has changed.
+        # With a path that no unit can name, or without systemd, these fail before anything has changed.
+        unit(directory)
         _systemctl("daemon-reload")
         if invited is None and is_member(os.environ, directory):
             find_program(directory)
@@ -112,13 +111,8 @@ def _write_settings(directory: Path) -> None:
     settings.pop("WEFT_DATA_DIR", None)
     if secret := settings.pop("WEFT_SECRET", None):
         config.keep_secret(directory, secret)
-    lines = [f"{name}={_quoted(text)}\n" for name, text in settings.items()]
+    lines = [f"{name}={environment_file_value(text)}\n" for name, text in settings.items()]
     _write(directory / SETTINGS_FILE, "".join(lines).encode(), mode=0o600)
-
-
-def _quoted(text: str) -> str:
-    """A value as systemd.exec(5) reads it from an EnvironmentFile."""
-    return text if _PLAIN.fullmatch(text) else '"' + re.sub(r'(["\\`$])', r"\\\1", text) + '"'
 
 
 def _write(path: Path, content: bytes, *, mode: int) -> None:
@@ -130,7 +124,7 @@ def _write(path: Path, content: bytes, *, mode: int) -> None:
         raise CommandFailed(f"cannot write {path}: {error.strerror}") from error
 
 
-def _restore(before: dict[Path, bytes | None], directory: Path, unit_path: Path, *, was_running: bool) -> None:
+def _restore(before: dict[Path, bytes | None], directory: Path, unit_file: Path, *, was_running: bool) -> None:
     """Put the files back, and start again what ran before."""
     for path, content in before.items():
         if content is None:
@@ -139,7 +133,7 @@ def _restore(before: dict[Path, bytes | None], directory: Path, unit_path: Path,
             path.write_bytes(content)
     with suppress(CommandFailed):
         _systemctl("daemon-reload")
-        if before[unit_path] is not None:
+        if before[unit_file] is not None:
             _systemctl("enable", *(("--now",) if was_running else ()), UNIT)
     if was_running and running_pid(directory) is None:
         start_in_background(directory)
@@ -172,10 +166,9 @@ def show() -> None:
 def unit(directory: Path) -> str:
     """The text of the unit."""
     # Once this machine takes part in a cluster, an empty directory means that a disk is missing.
-    again = ["--again"] if config.read_machine(directory) is not None else []
-    command = shlex.join([sys.executable, "-P", "-m", "weft.cli", "up", "--foreground", *again]).replace("%", "%%")
-    reload = shlex.join([sys.executable, "-P", "-m", "weft.cli", "up", "--restart"]).replace("%", "%%")
-    data = str(directory.absolute()).replace("%", "%%")
+    again = " --again" if config.read_machine(directory) is not None else ""
+    up = f"{quote_word(unit_path(sys.executable))} -P -m weft.cli up"
+    data = unit_path(directory.absolute())
     # Managers of users have no such target; the service then tries again until there is a network.
     network = "" if os.geteuid() else "Wants=network-online.target\nAfter=network-online.target\n"
     return f"""[Unit]
@@ -185,10 +178,10 @@ StartLimitIntervalSec=0
 
 [Service]
 Type=notify
-ExecStart={command}
-ExecReload={reload}
+ExecStart={up} --foreground{again}
+ExecReload={up} --restart
 Environment="WEFT_DATA_DIR={data}"
-EnvironmentFile=-{data}/{SETTINGS_FILE}
+EnvironmentFile=-{unit_pattern(directory.absolute() / SETTINGS_FILE)}
 Restart=on-failure
 RestartSec=5
 KillMode=mixed

@@ -11,6 +11,7 @@ from weft.cli.paths import FilePath
 from weft.config.secret_files import FILE_BYTES_MAX
 from weft.dataplane import issue_certificate, make_authority
 from weft.model.errors import BadArgument
+from weft.model.escaping import quote_word
 from weft.model.ids import parse_node_id
 from weft.model.text_files import decode_text
 from weft.runtime.bounded_files import read_regular
@@ -36,7 +37,7 @@ def init(directory: Path, days: int) -> None:
     with failures_as_sentences():
         certificate, key = make_authority(now_s=int(time.time()), lasts_s=days * _DAY_S)
         _write_new(directory, {"ca.key": key, "ca.pem": certificate})
-    click.echo(f"The CA is in {directory}. Next, for each machine: weft tls issue {directory} NAME")
+    click.echo(f"The CA is in {directory}. Next, for each machine: weft tls issue {quote_word(directory)} NAME")
 
 
 @tls.command()
@@ -55,13 +56,13 @@ def issue(directory: Path, name: str, others: tuple[str, ...], days: int) -> Non
             authority_key = decode_text(read_regular(authority, FILE_BYTES_MAX))
         except OSError as error:
             raise BadArgument(
-                f"cannot read {authority}: {error.strerror}; create the CA with `weft tls init {directory}`"
+                f"cannot read {authority}: {error.strerror}; create the CA with `weft tls init {quote_word(directory)}`"
             ) from error
         except ValueError as error:
             raise BadArgument(f"{authority} is not a key: {error}") from error
         certificate, key = issue_certificate(authority_key, names, now_s=int(time.time()), lasts_s=days * _DAY_S)
         _write_new(directory, {f"{name}.key": key, f"{name}.pem": certificate})
-    here = directory.absolute()
+    here = quote_word(directory.absolute())
     click.echo(
         f"Copy ca.pem, {name}.pem and {name}.key from {directory} to the machine, and start everything there with"
     )

@@ -17,6 +17,7 @@ from weft.config import is_loopback, join_address
 from weft.config.chain import host_and_port
 from weft.model.chain import Chain, ChainMember
 from weft.model.constants import MIB
+from weft.model.escaping import toml_value
 from weft.receipts import SigningKey
 from weft.runtime.files import replace_file
 
@@ -77,7 +78,7 @@ def write_home(home: Path, chain: Chain, own: ChainMember, key: SigningKey) -> N
         "p2p.laddr": f"tcp://{join_address(listen_host(own), own.engine_port)}",
         "p2p.persistent_peers": ",".join(peer_address(member) for member in chain.members if member != own),
     }
-    lines = [f"{name} = {json.dumps(value)}\n" for name, value in settings.items()]
+    lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(home / "config/config.toml", "".join(lines).encode())
     private = {"priv_key": {"type": "tendermint/PrivKeyEd25519", "value": base64.b64encode(key.secret).decode()}}
     _write_json(home / "config/node_key.json", private)

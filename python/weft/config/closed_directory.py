@@ -5,6 +5,7 @@ import pwd
 from pathlib import Path
 
 from weft.model.errors import Misconfigured
+from weft.model.escaping import quote_word
 
 
 def closed_directory(directory: Path, error: OSError) -> Misconfigured:
@@ -21,6 +22,7 @@ def closed_directory(directory: Path, error: OSError) -> Misconfigured:
         owner = "another user"
     return Misconfigured(
         f"cannot read {directory}: {error.strerror}; {closed} belongs to {owner}, perhaps because Weft ran with sudo "
-        f"once. To use it as this user: sudo chown -R {os.geteuid()} {closed}; or set WEFT_DATA_DIR to another one",
+        f"once. To use it as this user: sudo chown -R {os.geteuid()} {quote_word(closed)}; or set WEFT_DATA_DIR to "
+        "another one",
         variable="WEFT_DATA_DIR",
     )

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from weft.model.errors import NotSupported
+from weft.model.escaping import quote_word
 
 # How long the kernel may take to end killed processes. One that waits for a lost page ends with that page's deadline.
 _EMPTY_S = 90.0
@@ -207,10 +208,11 @@ def find_swap_limit(group: Path, swappiness: str, *, has_zswap: bool = False) ->
     for folder in (group, *group.parents):
         limit = folder / "memory.swap.max"
         if limit.exists() and limit.read_text().strip() == "0":
-            return f"{limit} is 0, which disables swapping in its cgroup; run `echo max >{limit}`"
+            return f"{limit} is 0, which disables swapping in its cgroup; run `echo max >{quote_word(limit)}`"
         writeback = folder / "memory.zswap.writeback"
         if has_zswap and _words(writeback) == ["0"]:
-            return f"{writeback} is 0, which disables writeback to swap in its cgroup; run `echo 1 >{writeback}`"
+            remedy = f"echo 1 >{quote_word(writeback)}"
+            return f"{writeback} is 0, which disables writeback to swap in its cgroup; run `{remedy}`"
     return None
 
 

@@ -30,6 +30,7 @@ from weft.cli.run.sizes import Sizes
 from weft.cli.run.swap_keeper import OUTGROWN, READY
 from weft.cli.run.zswap import is_zswap_enabled
 from weft.model.errors import NotSupported
+from weft.model.escaping import quote_word
 from weft.runtime.container import in_container
 from weft.runtime.privileges import may_administer, may_setuid_programs_administer
 from weft.runtime.wrapped_program import Ending
@@ -43,7 +44,8 @@ def find_swap_obstacle() -> str | None:
     if os.geteuid() != 0 and in_container() and not may_setuid_programs_administer():
         return "this container has no permission to add swap areas; start it with `--user 0 --privileged`"
     if os.geteuid() != 0:
-        return f"swapping to other machines requires root; run `sudo {shutil.which('weft') or 'weft'} run --swap …`"
+        command = quote_word(shutil.which("weft") or "weft")
+        return f"swapping to other machines requires root; run `sudo {command} run --swap …`"
     if not may_administer():
         return (
             "this container has no permission to add swap areas; start it with `--privileged`, or run `weft run` on "

@@ -11,6 +11,7 @@ from typing import BinaryIO, Final, Literal
 import weft
 from weft.cli.paging_obstacles import advise_on_kernel_faults, find_userfaultfd_obstacle
 from weft.dataplane import report_machine
+from weft.model.escaping import quote_word
 
 LIBRARY: Final = Path(weft.__file__).parent / "libweft_preload.so"
 SHELL: Final = Path("/bin/sh")
@@ -83,7 +84,7 @@ def _find_obstacle_in(program: Path, depth: int) -> str | None:
         if os.geteuid() != 0 and program.stat().st_mode & (stat.S_ISUID | stat.S_ISGID):
             return f"{program} is setuid or setgid, so the loader ignores LD_PRELOAD"
         if os.geteuid() != 0 and _CAPABILITIES in os.listxattr(program):
-            return f"{program} has file capabilities (`getcap {program}`), so the loader ignores LD_PRELOAD"
+            return f"{program} has file capabilities (`getcap {quote_word(program)}`), so the loader ignores LD_PRELOAD"
         with program.open("rb") as file:
             head = file.read(64)
             if head.startswith(b"#!") and depth > 0:

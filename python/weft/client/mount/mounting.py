@@ -26,6 +26,7 @@ from weft.client.mount.source_folder import SourceFolder
 from weft.client.regions.array_link import RegionKey
 from weft.dataplane import Mount
 from weft.model.errors import BadArgument
+from weft.model.escaping import quote_word
 from weft.model.url_redaction import redact
 
 _TOP_MODE: Final = stat.S_IFDIR | 0o555
@@ -235,5 +236,5 @@ def _free_folder(folder: Path) -> Path:
         with suppress(OSError, subprocess.SubprocessError):
             subprocess.run([*command, str(folder)], check=True, capture_output=True, timeout=10)  # noqa: S603 - no shell
     if not folder.is_dir():
-        raise BadArgument(f"{folder} is not a folder; `mkdir {folder}` makes it")
+        raise BadArgument(f"{folder} is not a folder; `mkdir {quote_word(folder)}` makes it")
     return folder

@@ -25,6 +25,7 @@ from weft.keys.chain_membership import with_secret
 from weft.model.chain import MEMBERS_MIN, Chain, ChainMember
 from weft.model.constants import COORDINATORS_MAX
 from weft.model.errors import JournalDamaged, Misconfigured
+from weft.model.escaping import quote_word
 from weft.model.keyring import Phase
 from weft.receipts.publisher_key import PublisherKey
 from weft.runtime.interfaces import Clock, Random
@@ -78,7 +79,7 @@ async def found_chain(
     restart = " --restart" if before is not None and before.rules != chain.rules else ""
     return (
         f"founded chain {chain.chain_id} with {begin}; {chain.faults_max} of its {len(members)} members may fail or "
-        f"lie\ncopy {path} to each member, and run there:\n  WEFT_CHAIN={path.name} weft up{restart}"
+        f"lie\ncopy {path} to each member, and run there:\n  WEFT_CHAIN={quote_word(path.name)} weft up{restart}"
     )
 
 
