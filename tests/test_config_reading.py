@@ -20,6 +20,8 @@ from weft.config import (
     text_of,
 )
 from weft.config import credentials as credentials_module
+from weft.config.chain import read_chain
+from weft.config.values import count_of
 from weft.dataplane import make_authority
 from weft.model.errors import Misconfigured
 
@@ -152,3 +154,15 @@ def test_each_authority_in_a_file_is_trusted(tmp_path: Path) -> None:
     path.write_text("no certificate")
     with pytest.raises(Misconfigured, match=r"^SSL_CERT_FILE: .* has no PEM certificate"):
         read_authorities({"SSL_CERT_FILE": str(path)})
+
+
+def test_huge_chain_file_is_refused_unread(tmp_path: Path) -> None:
+    with (path := tmp_path / "chain.json").open("wb") as file:
+        file.truncate(3 << 30)
+    with pytest.raises(Misconfigured, match=r"exceeds the limit of 1\.0 GiB"):
+        read_chain(path)
+
+
+def test_number_of_5000_digits_is_refused() -> None:
+    with pytest.raises(Misconfigured, match=r"^X must be an integer above zero, not \[5,0\d\d characters omitted\]$"):
+        count_of({"X": "9" * 5_000}, "X", 1)

@@ -1,6 +1,8 @@
 """The commands' output and exit status: one line on standard error, 1 for failures and 2 for wrong usage."""
 
 import json
+import os
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -174,3 +176,52 @@ def test_command_of_other_tools_names_the_one_here(typed: list[str], meant: str)
     result = invoke(*typed)
     assert result.exit_code == 2
     assert f"`{meant}`" in result.stderr
+
+
+NESTED = '{"x": ' + "[" * 20_000 + "]" * 20_000 + "}"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        (["receipt", "get", "caf\udce9"], "is not valid UTF-8"),
+        (["node", "resume", "a" * 100_000], "is too long"),
+        (["placement", "a", "--rf", "a" * 100_000], "characters omitted] is not a valid integer"),
+        (["tls", "init", "a" * 300], "too long for Linux"),
+        (["status", "--coordinator", "a" * 64 + ".example"], "is not an address"),
+        (["receipt", "verify", "nested.json"], "JSON is nested too deeply"),
+        (["receipt", "verify", "/dev/zero"], "exceeds the limit of 64.0 MiB"),
+        (["up", "--name", "caf\udce9"], "is not a valid node name"),
+        (["up", "--host", "caf\udce9"], "--host is not a host name"),
+        (["mount", ""], "the name of the folder is empty"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_absurd_argument_is_refused_briefly(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str], cause: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("nested.json").write_text(NESTED)
+    result = invoke(*arguments)
+
+    assert isinstance(result.exception, SystemExit)
+    assert cause in result.stderr
+    assert len(result.stderr) < 500
+
+
+@pytest.mark.parametrize(
+    ("make", "cause"),
+    [
+        (lambda path: path.write_text(NESTED), "JSON is nested too deeply"),
+        (lambda path: path.write_text('{"coordinator": "http://["}'), "its coordinator or port is invalid"),
+        (lambda path: path.write_text(" " * (2 << 20) + "{}"), "it exceeds the limit of 1.0 MiB"),
+        (os.mkfifo, "it is a pipe or a device, not a regular file"),
+    ],
+)
+def test_odd_settings_file_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, make: Callable[[Path], object], cause: str
+) -> None:
+    monkeypatch.delenv("WEFT_COORDINATOR")
+    make(tmp_path / "machine.json")
+
+    assert invoke("status").stderr.startswith(f"weft: {tmp_path}/machine.json cannot be read: {cause}; remove the file")

@@ -66,3 +66,9 @@ def test_each_component_gets_its_own_step_and_memory(tmp_path: Path) -> None:
 def test_step_of_several_tasks_is_refused(task: dict[str, str]) -> None:
     with pytest.raises(CommandFailed, match="every task would start its own cluster"):
         read_components(JOB | task | {"SLURM_STEP_NUM_TASKS": "2"})
+
+
+@pytest.mark.parametrize("hosts", ["n[1-99999999999]", "a[1-999]b[1-999]", "n[x]", "n[1-"])
+def test_absurd_host_list_is_refused(hosts: str) -> None:
+    with pytest.raises(CommandFailed, match="is not a Slurm list of at most 200,000 nodes"):
+        list(expand_hosts(hosts))

@@ -98,3 +98,10 @@ def test_some_errors_are_builtin_errors_too() -> None:
 def test_error_survives_pickling() -> None:
     error = pickle.loads(pickle.dumps(LenderSilent("no answer", nodes=["a"])))
     assert (type(error), str(error), error.nodes, error.temporary) == (LenderSilent, "no answer", ["a"], True)
+
+
+def test_long_message_keeps_its_cause_and_remedy_and_no_part_of_a_password() -> None:
+    url = f"https://ada:{'secret' * 200_000}@host"
+    error = errors.BadArgument(f"cannot use {url} as a name; choose another", name=url)
+    assert str(error) == "cannot use [1,200,019 characters omitted] as a name; choose another"
+    assert error.name == "[1,200,017 characters omitted]"

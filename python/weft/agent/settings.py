@@ -11,10 +11,11 @@ from weft.agent.gpu_meter import GpuReading
 from weft.agent.memory_offer import automatic_share
 from weft.agent.objects.worker import SCRUB_BYTES_PER_S, SCRUB_EVERY_MS
 from weft.client.announced_address import choose_addresses
+from weft.config.machine import parse_node_name
 from weft.dataplane import MachineMemory
 from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
-from weft.model.errors import InvalidField, Misconfigured
-from weft.model.ids import NodeId, parse_node_id
+from weft.model.errors import Misconfigured
+from weft.model.ids import NodeId
 from weft.model.sizes import format_size, parse_size
 from weft.model.stripes import STRIPE_BYTES
 
@@ -84,7 +85,7 @@ def read_settings(
     """
     lend_bytes = automatic_share(memory.total_bytes) if lend == _AUTO else _lent(lend, memory)
     url, *other_urls = config.coordinator_urls(coordinator_of(env, coordinator))
-    node_id = _named(name_of(env, name, hostname))
+    node_id = parse_node_name(name_of(env, name, hostname))
     addresses = choose_addresses(url, host, listen, route_to)
     if not config.is_loopback(addresses.listen_host) and config.find_secret(env) is None:
         raise Misconfigured(
@@ -145,12 +146,3 @@ def _store(env: Mapping[str, str], objects: str | None, name: str) -> Path | Non
     if objects == "none":
         return None
     return config.parse_path(objects, "--objects") if objects else config.data_directory(env) / "objects" / name
-
-
-def _named(name: str) -> NodeId:
-    try:
-        return parse_node_id(name, "--name")
-    except InvalidField as error:
-        raise Misconfigured(
-            f"{name!r} is not a valid node name: {error}; choose another with --name", variable="--name"
-        ) from error

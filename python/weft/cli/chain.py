@@ -15,6 +15,7 @@ from weft.cli.up.chain_member import run_offline
 from weft.cli.up.lock import running_pid
 from weft.cli.up.restarting import request_coordinator
 from weft.client import Client
+from weft.config.addresses import check_host
 from weft.config.chain import spell_member, stored_chain
 from weft.dataplane.own_address import own_address
 from weft.keys.machine_key import open_machine_key, read_machine_key
@@ -44,6 +45,7 @@ def key(host: str | None, port: int | None, engine_port: int) -> None:
             raise CommandFailed(f"all users share {directory}; set WEFT_DATA_DIR to a directory of your own")
         settings = config.read_machine(directory) or config.MachineSettings()
         host = host or settings.host or own_address() or socket.gethostname()
+        check_host(host, "--host")
         click.echo(spell_member(machine_key.public.hex(), host, port or settings.port, engine_port))
 
 

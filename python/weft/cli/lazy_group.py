@@ -14,6 +14,7 @@ from typing import Any, Final
 import click
 
 from weft.cli.failure import CommandFailed
+from weft.model.shortening import shortened
 from weft.runtime.native_core import CoreMissingError, describe_missing_core
 
 __all__ = ["LazyGroup"]
@@ -53,6 +54,14 @@ class LazyGroup(click.Group):
             commands = [(name, command) for name in names if (command := self.get_command(ctx, name)) is not None]
             with formatter.section(title):
                 formatter.write_dl([(name, command.get_short_help_str()) for name, command in commands])
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command. click's errors repeat the wrong argument, however long it is."""
+        try:
+            return super().invoke(ctx)
+        except click.UsageError as error:
+            error.message = shortened(error.message)
+            raise
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """The names of all commands, without importing any."""

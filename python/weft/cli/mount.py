@@ -6,12 +6,12 @@ import signal
 import sys
 import threading
 from contextlib import ExitStack
-from pathlib import Path
 from types import FrameType
 from typing import Final
 
 import click
 
+from weft import config
 from weft.cli.connection import connect, coordinator_option
 from weft.cli.datasets import cache_option, immutable_option, open_dataset, source_errors, ttl_option
 from weft.cli.detach import detach
@@ -20,6 +20,7 @@ from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
 from weft.client.mount import mount as show_files
 from weft.client.mount import mount_source
 from weft.coordinator_client.coordinator_api import PATIENCE_S
+from weft.model.escaping import quote_word
 from weft.model.url_redaction import redact
 from weft.runtime.container import in_container, in_pod
 from weft.runtime.privileges import may_administer, may_setuid_programs_administer
@@ -58,13 +59,16 @@ def mount(
     `cat` and `mmap` work on them. On close, a file copied into `objects/` becomes an object, and one in `regions/` a
     sealed region.
     """
+    if not what[-1]:
+        raise click.UsageError("the name of the folder is empty; to mount on the current directory, pass .")
     if len(what) > 2:
         raise click.UsageError(f"mount takes a name and a folder, not {len(what)} arguments")
     if source is not None and len(what) == 2:
         raise click.UsageError("with --source, give only the folder to mount on")
     if source is None and (cache, ttl, immutable) != (DEFAULT_CACHE, DEFAULT_TTL_S, False):
         raise click.UsageError("--cache, --ttl and --immutable need --source")
-    name, folder = what[0] if len(what) == 2 else None, Path(what[-1]).expanduser()
+    with failures_as_sentences():
+        name, folder = what[0] if len(what) == 2 else None, config.parse_path(what[-1], "FOLDER")
     if (obstacle := find_mount_obstacle()) is not None:
         raise CommandFailed(f"`weft mount` does not work here: {obstacle}. Without a mount, {WITHOUT_MOUNT}")
     ready = detach() if background else None
@@ -86,7 +90,7 @@ def mount(
                 mounted = stack.enter_context(mount_source(dataset, root, folder, allow_other=allow_other))
         keys = "" if background else "Ctrl-C or "
         shown = redact(source) if source else name or "regions/ and objects/"
-        click.echo(f"{folder} shows {shown}; {keys}`umount {folder}` unmounts it")
+        click.echo(f"{folder} shows {shown}; {keys}`umount {quote_word(folder)}` unmounts it")
         sys.stdout.flush()
         if ready is not None:
             ready()

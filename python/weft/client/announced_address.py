@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from weft import config
+from weft.config.addresses import check_host
 from weft.dataplane.own_address import chooses_among, reachable_address
 from weft.model.errors import Misconfigured
 
@@ -41,6 +42,7 @@ def choose_addresses(url: str, host: str | None, listen: str | None, route_to: R
     given = None if host is None or chooses_among(host) else _resolve(host)
     if listen is None:
         listen = _where_to_listen(url, host, given)
+    check_host(listen, "--listen")
     if not config.is_wildcard(listen) and given is None:
         return Addresses(listen, listen, changes=False)
     try:

@@ -12,6 +12,9 @@ from weft.config.reading import clean
 from weft.model.decoding import decode_count
 from weft.model.errors import Misconfigured
 
+URL_LENGTH_MAX: Final = 8_192
+"""As in common proxies."""
+_HOST_LENGTH_MAX: Final = 255
 _HOSTS_FILE: Final = Path("/etc/hosts")
 
 
@@ -75,6 +78,7 @@ def resolve_host(host: str, variable: str) -> str:
         return str(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
         pass
+    check_host(host, variable)
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
@@ -140,9 +144,23 @@ def is_web_url(url: str) -> bool:
     """Whether this is an http or https URL with a host and, if it has a port, a valid one."""
     try:
         parts = urlsplit(url)
-        is_clean = url.isprintable() and " " not in url
-        return is_clean and parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        is_clean = len(url) <= URL_LENGTH_MAX and url.isprintable() and " " not in url
+        return is_clean and parts.scheme in ("http", "https") and _is_host(parts.hostname or "") and parts.port != 0
     except ValueError:
+        return False
+
+
+def check_host(host: str, variable: str) -> None:
+    """Raises `Misconfigured` for text that cannot be the name or address of a host."""
+    if not _is_host(host):
+        raise Misconfigured(f"{variable} is not a host name or an IP address: {host!r}", variable=variable)
+
+
+def _is_host(host: str) -> bool:
+    """Whether a resolver can be asked for this name or address."""
+    try:
+        return 0 < len(host) <= _HOST_LENGTH_MAX and host.isprintable() and bool(host.encode("idna"))
+    except UnicodeError:
         return False
 
 

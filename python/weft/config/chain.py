@@ -54,7 +54,10 @@ def read_chain(path: Path) -> Chain:
         if (rules := decode_json(text, _Version).rules) > RULES:
             message = f"{path} needs version {rules} of the chain's rules, and this Weft has {RULES}"
             raise Misconfigured(f"{message}; install the version of Weft that founded it", variable=VARIABLE)
-        return decode_json(text, Chain)
+        chain = decode_json(text, Chain)
+        if not all(is_base_url(member.address) for member in chain.members):
+            raise ValueError("a member's address is invalid")
+        return chain
     except OSError as error:
         message = f"cannot read {path}: {error.strerror}; set {VARIABLE} to the file that `weft chain found` wrote"
     except ValueError as error:

@@ -10,7 +10,7 @@ docs/reference/variables.md lists every variable with its default.
 import contextlib
 from collections.abc import Mapping
 
-from weft.config.addresses import join_address, parse_web_addresses, reachable_host
+from weft.config.addresses import join_address, parse_web_address, parse_web_addresses, reachable_host
 from weft.config.coordinator import listen_address
 from weft.config.credentials import joined_directory
 from weft.config.machine import MachineSettings, read_machine
@@ -30,7 +30,8 @@ def coordinator_urls(env: Mapping[str, str], given: str | None = None) -> tuple[
     host, port = listen_address(env)
     if host is None and port is None and (machine := _own_machine(env)) is not None:
         return (machine.url,)
-    return (f"http://{join_address(reachable_host(host or COORDINATOR_HOST), port or COORDINATOR_PORT)}",)
+    address = join_address(reachable_host(host or COORDINATOR_HOST), port or COORDINATOR_PORT)
+    return (parse_web_address(f"http://{address}", "COORDINATOR_HOST or ORCHD_ADDR"),)
 
 
 def coordinator_url(env: Mapping[str, str]) -> str:

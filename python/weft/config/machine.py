@@ -13,12 +13,14 @@ from typing import Final
 
 import msgspec
 
+from weft.config.addresses import is_web_url
 from weft.config.closed_directory import closed_directory
 from weft.config.reading import text_of
 from weft.config.unmounted_disk import check_disk
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.decoding import decode_json
-from weft.model.errors import Misconfigured
+from weft.model.errors import InvalidField, Misconfigured
+from weft.model.ids import NodeId, parse_node_id
 from weft.model.remedy import with_remedy
 from weft.model.text_files import decode_text
 from weft.runtime.bounded_files import read_regular
@@ -56,11 +58,24 @@ def node_name(env: Mapping[str, str], chosen: str | None = None) -> str:
     return chosen or text_of(env, "POOL_MANAGERD_NODE_ID") or socket.gethostname().strip()
 
 
+def parse_node_name(name: str) -> NodeId:
+    """The id of a node with this name. Raises `Misconfigured`."""
+    try:
+        return parse_node_id(name, "--name")
+    except InvalidField as error:
+        raise Misconfigured(
+            f"{name!r} is not a valid node name: {error}; choose another with --name", variable="--name"
+        ) from error
+
+
 def read_machine(directory: Path) -> MachineSettings | None:
     """The settings that `weft up` kept, or None. Raises `Misconfigured` if they cannot be read."""
     path = directory / MACHINE_FILE
     try:
-        return decode_json(decode_text(read_regular(path, SETTINGS_BYTES_MAX)), MachineSettings)
+        settings = decode_json(decode_text(read_regular(path, SETTINGS_BYTES_MAX)), MachineSettings)
+        if not is_web_url(settings.url):
+            raise ValueError("its coordinator or port is invalid")
+        return settings
     except FileNotFoundError:
         return None
     except PermissionError as error:

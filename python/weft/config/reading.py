@@ -11,6 +11,7 @@ value that really begins and ends with quotes, write two pairs of them. Only the
 belonged to it in the first version, whose logs and machines need the same secret.
 """
 
+import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -22,6 +23,8 @@ _INVISIBLE: Final = "\ufeff\u200b\u200e\u200f\u2060"
 """A byte-order mark, and marks that copying from a web page or a chat leaves."""
 _QUOTES: Final = ('""', "''", "“”", "‘’", "„“", "«»")  # noqa: RUF001 - word processors write these
 """Typewriter quotes, and those into which word processors change them."""
+_PATH_BYTES_MAX: Final = 4_095
+_NAME_BYTES_MAX: Final = 255
 _SERVICE_LINK: Final = re.compile(r"(tcp|udp|sctp)://\S+:\d+")
 
 
@@ -48,6 +51,9 @@ def port_text_of(env: Mapping[str, str], variable: str) -> str:
 
 def parse_path(text: str, name: str) -> Path:
     """A path as a flag gives it, with ~ for the home directory. Raises `Misconfigured`, naming `name`."""
+    content = os.fsencode(text)
+    if len(content) > _PATH_BYTES_MAX or max(map(len, content.split(b"/"))) > _NAME_BYTES_MAX:
+        raise Misconfigured(f"{name}: the path, or a name in it, is too long for Linux; use another", variable=name)
     try:
         return Path(text).expanduser()
     except RuntimeError as error:

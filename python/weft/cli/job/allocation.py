@@ -1,6 +1,7 @@
 """What Slurm has allocated to this job: its components, their nodes, and the memory on each node."""
 
 import itertools
+import math
 import os
 import re
 import subprocess
@@ -14,7 +15,12 @@ _ASK_S: Final = 30.0
 """Three times Slurm's default MessageTimeout."""
 _NODES_LINE: Final = re.compile(r"^\s+Nodes=(\S+) CPU_IDs=\S* Mem=(\d+)", re.MULTILINE)
 _HOSTS: Final = re.compile(r"(?:[^,\[]|\[[^\]]*\])+")
-_COUNTS: Final = re.compile(r"(\d+)(?:\(x(\d+)\))?")
+_SPAN: Final = r"\d{1,18}(?:-\d{1,18})?"
+_HOST_LIST: Final = re.compile(rf"(?:[^\[]|\[{_SPAN}(?:,{_SPAN})*+\])*+")
+_COUNTS: Final = re.compile(r"(\d{1,18})(?:\(x(\d{1,18})\))?")
+_NAME_LENGTH_MAX: Final = 256
+NODES_MAX: Final = 200_000
+"""More than the largest supercomputer has."""
 
 
 class Component(NamedTuple):
@@ -49,21 +55,39 @@ def is_ending(env: Mapping[str, str]) -> bool:
 
 
 def expand_hosts(hosts: str) -> Iterator[str]:
-    """The names in a host list such as `ada,rack[1-2]n[08-10,12]`."""
+    """The names in a host list such as `ada,rack[1-2]n[08-10,12]`. Raises CommandFailed."""
+    if not _HOST_LIST.fullmatch(hosts):
+        raise _bad_list(hosts)
+    count = 0
     for pattern in _HOSTS.findall(hosts):
         parts = re.split(r"\[(.*?)\]", pattern)
-        choices = [_numbers(part) if place % 2 else [part] for place, part in enumerate(parts)]
-        yield from map("".join, itertools.product(*choices))
+        spans = [[_span(text) for text in part.split(",")] for part in parts[1::2]]
+        count += math.prod(sum(len(numbers) for numbers, _ in one) for one in spans)
+        if count > NODES_MAX or sum(map(len, parts[::2])) + len(spans) > _NAME_LENGTH_MAX:
+            raise _bad_list(hosts)
+        choices = [[str(number).zfill(width) for numbers, width in one for number in numbers] for one in spans]
+        for chosen in itertools.product(*choices):
+            yield parts[0] + "".join(map(str.__add__, chosen, parts[2::2]))
 
 
 def expand_counts(counts: str) -> list[int]:
-    """The number for each node in a list such as `4(x2),1`."""
-    return [int(count) for count, times in _COUNTS.findall(counts) for _ in range(int(times or 1))]
+    """The number for each node in a list such as `4(x2),1`. Raises CommandFailed."""
+    runs = [(int(count), int(times or 1)) for count, times in _COUNTS.findall(counts)]
+    if sum(times for _, times in runs) > NODES_MAX:
+        raise _bad_list(counts)
+    return [count for count, times in runs for _ in range(times)]
 
 
-def _numbers(ranges: str) -> list[str]:
-    bounds = [one.partition("-")[::2] for one in ranges.split(",")]
-    return [str(n).zfill(len(first)) for first, last in bounds for n in range(int(first), int(last or first) + 1)]
+def _span(text: str) -> tuple[range, int]:
+    """The numbers of `08-10`, and their width. Like Slurm's own, such a range is never empty."""
+    first, _, last = text.partition("-")
+    return range(int(first), max(int(first), int(last or first)) + 1), len(first)
+
+
+def _bad_list(text: str) -> CommandFailed:
+    return CommandFailed(
+        f"{text!r} is not a Slurm list of at most {NODES_MAX:,} nodes; leave the SLURM_ variables as Slurm sets them"
+    )
 
 
 def _is_interactive(env: Mapping[str, str]) -> bool:

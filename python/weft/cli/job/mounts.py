@@ -3,6 +3,7 @@
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from weft import config
 from weft.cli.datasets import open_dataset, source_errors
 from weft.cli.failure import CommandFailed
 from weft.cli.mount import find_mount_obstacle
@@ -12,14 +13,14 @@ from weft.model.url_redaction import redact
 
 
 def parse_mount(text: str) -> str:
-    """`SOURCE:FOLDER` with absolute paths. Raises CommandFailed."""
+    """`SOURCE:FOLDER` with absolute paths. Raises CommandFailed or Misconfigured."""
     source, _, folder = text.rpartition(":")
     if not source or not folder or folder.startswith("//") or ("://" in source and "@" in folder.partition("/")[0]):
         raise CommandFailed(
             f"--mount {redact(text)} is not SOURCE:FOLDER; an example is --mount /nfs/imagenet:/tmp/data"
         )
-    source = source if "://" in source else str(Path(source).expanduser().absolute())
-    return f"{source}:{Path(folder).expanduser().absolute()}"
+    source = source if "://" in source else str(config.parse_path(source, "--mount").absolute())
+    return f"{source}:{config.parse_path(folder, '--mount').absolute()}"
 
 
 def mount_until(stack: ExitStack, text: str, coordinator: str, ttl: float, immutable: bool) -> None:

@@ -24,7 +24,9 @@ from weft.cli.up.lock import lock_pid
 from weft.cli.up.messages import answers
 from weft.cli.up.required_variables import check_required_variables
 from weft.client import connect as connect_to
+from weft.config.addresses import check_host
 from weft.config.chain import is_member
+from weft.config.machine import parse_node_name
 from weft.config.used_journals import last_used_shared_journal
 from weft.dataplane.encryption import requires_encryption
 from weft.dataplane.network_interfaces import link_local_addresses
@@ -61,6 +63,10 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
     """
     if flags.lend is not None and flags.lend != "auto":
         parse_size(flags.lend)
+    if flags.name:
+        parse_node_name(flags.name)
+    if flags.host:
+        check_host(flags.host, "--host")
     if flags.invitation is None:
         return None
     if flags.port is not None:
