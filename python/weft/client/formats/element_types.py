@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
+from tokenize import TokenError
 from typing import Any, Final, TypeVar
 
 import numpy as np
@@ -18,6 +19,17 @@ from numpy.lib.format import descr_to_dtype, dtype_to_descr
 from weft.model.array import DESCR_LENGTH_MAX
 from weft.model.errors import BadArgument
 
+BAD_LITERAL: Final = (
+    ValueError,
+    TypeError,
+    SyntaxError,
+    LookupError,
+    OverflowError,
+    RecursionError,
+    MemoryError,
+    TokenError,
+)
+"""What NumPy and `ast` raise for a bad header. Python's parser reports deep nesting as a MemoryError."""
 _ML_NAME: Final = r"bfloat16|float[468]_e\w+|u?int[124]"
 _PARSE_RETRIES: Final = 8
 _T = TypeVar("_T")
@@ -74,7 +86,7 @@ def dtype_of(descr: str) -> np.dtype[Any]:
     import_types_in(f"'descr': {descr}")
     try:
         dtype: np.dtype[Any] = descr_to_dtype(parse_with_retries(lambda: ast.literal_eval(descr)))
-    except (ValueError, TypeError, SyntaxError, IndexError) as error:
+    except BAD_LITERAL as error:
         raise BadArgument(f"{descr} is not a dtype of this version of NumPy: {error}") from None
     if dtype.hasobject:
         raise BadArgument(f"dtype {descr} holds references to Python objects, and is not read from the pool")

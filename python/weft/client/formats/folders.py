@@ -74,8 +74,8 @@ def _model_files(files: Files, doubt: Doubt) -> list[str]:
 def _configured_weights(files: Files) -> str | None:
     if "config.json" in files:
         # Other programs have a file of this name too.
-        with files["config.json"].open() as file, suppress(ValueError):
-            match json.load(file):
+        with suppress(ValueError, RecursionError):
+            match json.loads(files["config.json"].read_metadata()):
                 case {"transformers_weights": str(name)}:
                     return name
     return None

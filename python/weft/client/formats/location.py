@@ -1,12 +1,16 @@
 """A local path or an fsspec URL."""
 
+import errno
+import gzip
 import io
+import math
 import os
 import posixpath
 import re
 import secrets
+import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -15,14 +19,20 @@ from typing import Any, BinaryIO, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from weft.client.formats.blocks import bytes_of
+from weft.client.formats.blocks import Shape, bytes_of
 from weft.client.objects.file_target import Produce, Write, stream_into_path
 from weft.model.errors import BadArgument
 from weft.model.url_redaction import redact, redacted_errors
+from weft.runtime.bounded_files import open_regular, read_at_most
 
 PathOrUrl = str | os.PathLike[str]
 Files = Mapping[str, "Location"]
 """By their paths relative to a folder."""
+
+METADATA_BYTES_MAX: Final = 256 << 20
+"""A table's log lists a million files in this much."""
+AXES_MAX: Final = 64
+"""NumPy's limit."""
 
 _CREDENTIALS: Final = re.compile(r"^(?!arn:)/?[^/]*:[^@]*@|\?(.*&)?([\w-]*signature|sig)=", re.IGNORECASE)
 """What remains in the path if a protocol takes no login or signature from its URLs."""
@@ -43,7 +53,7 @@ class Location:
             raise TypeError(f"expected a path or a URL, not {type(given).__name__}")
         text = os.fsdecode(given) if isinstance(given, os.DirEntry) or "://" not in str(given) else str(given)
         if "://" not in text:
-            return cls(str(Path(text).expanduser()))
+            return cls(str(Path(os.path.expanduser(text))))  # noqa: PTH111 - as in a shell, an unknown ~name stays.
         try:
             from fsspec.core import url_to_fs
             from fsspec.implementations.local import LocalFileSystem
@@ -110,11 +120,7 @@ class Location:
     def files(self) -> dict[str, "Location"]:
         """The files below a folder, sorted by their relative paths."""
         if self.filesystem is None:
-            found = [
-                f"{folder}/{name}"
-                for folder, _, names in os.walk(self.path, onerror=_raise, followlinks=True)
-                for name in names
-            ]
+            found = list(_local_files(self.path))
         else:
             # pyarrow's call, for which `weftcache::` follows links to folders.
             entries = self.filesystem.find(self.path, withdirs=True, detail=True)
@@ -138,8 +144,18 @@ class Location:
                 copy.seek(0)
                 stack.pop_all()
                 return copy
-        file: BinaryIO = Path(self.path).open("rb") if self.filesystem is None else self.filesystem.open(self.path)  # noqa: SIM115
+        file: BinaryIO = open_regular(Path(self.path)) if self.filesystem is None else self.filesystem.open(self.path)
         return file
+
+    def read_metadata(self, *, is_gzipped: bool = False) -> bytes:
+        """The content of a file that describes data, such as an index. Raises ValueError if it is too large."""
+        with self.open() as file:
+            try:
+                return read_at_most(gzip.GzipFile(fileobj=file) if is_gzipped else file, METADATA_BYTES_MAX)
+            except OSError as error:
+                if error.errno != errno.EFBIG:
+                    raise
+                raise ValueError(f"{self.name} is too large for metadata: {error.strerror}") from None
 
     def _lacks_ranges(self) -> bool:
         if self.filesystem is None or "http" not in self.filesystem.protocol:
@@ -220,6 +236,26 @@ def check_size(size_bytes: int, needed_bytes: int) -> None:
     """Raises ValueError if a file is shorter than its header says."""
     if size_bytes < needed_bytes:
         raise ValueError(f"the file is truncated: it has {size_bytes:,} of {needed_bytes:,} bytes; copy it again")
+
+
+def check_shape(shape: Shape, item_bytes: int) -> None:
+    """Raises ValueError for a shape in a header that no array can have."""
+    if len(shape) > AXES_MAX:
+        raise ValueError(f"it has a shape of {len(shape):,} axes, and at most {AXES_MAX} are supported")
+    # NumPy refuses these even if another axis is empty.
+    if any(length < 0 for length in shape) or math.prod(filter(None, (*shape, item_bytes))) > sys.maxsize:
+        raise ValueError("it has a shape with a negative or impossibly large length; copy it again")
+
+
+def _local_files(root: str) -> Iterator[str]:
+    """Follows links to folders, except back into a folder on the way there: two such links would never end."""
+    for folder, inner, names in os.walk(root, onerror=_raise, followlinks=True):
+        path = Path(folder)
+        above = path.parents[: len(path.relative_to(root).parts)]
+        if path.is_symlink() and any(map(path.samefile, above)):
+            inner.clear()
+        else:
+            yield from (f"{folder}/{name}" for name in names)
 
 
 def _raise(error: OSError) -> None:

@@ -24,13 +24,13 @@ from weft.client.formats.blocks import (
     prefetched,
     read_blocks,
 )
-from weft.client.formats.element_types import descr_of, import_types_in, parse_with_retries
-from weft.client.formats.location import WriteOnlyFile, check_size, read_bytes, read_exactly
+from weft.client.formats.element_types import BAD_LITERAL, descr_of, import_types_in, parse_with_retries
+from weft.client.formats.location import WriteOnlyFile, check_shape, check_size, read_bytes, read_exactly
 from weft.client.objects.file_target import Write
 from weft.model.array import ArrayDescription
 
 _LENGTH_BYTES: Final = {(1, 0): 2, (2, 0): 4, (3, 0): 4}
-_HEADER_BYTES_MAX: Final = 1 << 16
+HEADER_BYTES_MAX: Final = 1 << 16
 
 Opener = Callable[[], AbstractContextManager[Any]]
 
@@ -61,20 +61,22 @@ def read_header(file: BinaryIO) -> tuple[Shape, bool, np.dtype[Any]]:
     """The shape, whether the order is Fortran's, and the dtype. The elements follow. Raises ValueError."""
     if (version := read_magic(file)) not in _LENGTH_BYTES:
         raise ValueError(f"its .npy version, {version[0]}.{version[1]}, is unknown; upgrade Weft")
-    if (length := int.from_bytes(read_bytes(file, _LENGTH_BYTES[version]), "little")) > _HEADER_BYTES_MAX:
-        raise ValueError(f"its header has {length:,} bytes, and at most {_HEADER_BYTES_MAX:,} are supported")
+    if (length := int.from_bytes(read_bytes(file, _LENGTH_BYTES[version]), "little")) > HEADER_BYTES_MAX:
+        raise ValueError(f"its header has {length:,} bytes, and at most {HEADER_BYTES_MAX:,} are supported")
     text = read_bytes(file, length).decode("utf-8" if version == (3, 0) else "latin-1")
     import_types_in(text)
     # NumPy has no public reader for version 3, which differs from 2 only in its encoding.
     escaped = text.encode("ascii", "backslashreplace")
     header = len(escaped).to_bytes(4, "little") + escaped
-    shape, is_fortran, dtype = parse_with_retries(
-        lambda: read_array_header_2_0(io.BytesIO(header), max_header_size=len(escaped))
-    )
+    try:
+        shape, is_fortran, dtype = parse_with_retries(
+            lambda: read_array_header_2_0(io.BytesIO(header), max_header_size=len(escaped))
+        )
+    except BAD_LITERAL as error:
+        raise ValueError(f"its .npy header is invalid ({error}); copy it again") from None
     if dtype.hasobject:
         raise ValueError("it holds Python objects, which are pickled; convert them to a fixed-size dtype such as 'U32'")
-    if any(length < 0 for length in shape):
-        raise ValueError(f"its shape, {shape}, is invalid")
+    check_shape(shape, dtype.itemsize)
     return shape, is_fortran, dtype
 
 

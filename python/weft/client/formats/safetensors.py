@@ -17,7 +17,7 @@ import numpy as np
 from weft.client.formats.blocks import Block, BlockSource, Shape, read_blocks
 from weft.client.formats.doubts import Doubt
 from weft.client.formats.element_types import numpy_dtype
-from weft.client.formats.location import Location, check_size, read_bytes
+from weft.client.formats.location import Location, check_shape, check_size, read_bytes
 from weft.client.formats.npy import read_block, write_elements
 from weft.client.formats.recognition import format_of
 from weft.client.objects.file_target import Write
@@ -44,7 +44,7 @@ _CODES: Final = {name: code for code, (name, _) in _TYPES.items()}
 _METADATA: Final = "__metadata__"
 _FORMAT: Final = "format"
 _LENGTH_BYTES: Final = 8
-_HEADER_BYTES_MAX: Final = 100_000_000
+HEADER_BYTES_MAX: Final = 100_000_000
 """The format's limit."""
 
 
@@ -67,8 +67,7 @@ class Tensors(NamedTuple):
 
 def read_weight_map(index: Location) -> dict[str, str]:
     """The shard of each tensor. Raises ValueError."""
-    with index.open() as file:
-        text = decode_text(file.read(_HEADER_BYTES_MAX))
+    text = decode_text(index.read_metadata())
     try:
         return decode_json(text, prepared(_Index)).weight_map
     except msgspec.DecodeError as error:
@@ -118,7 +117,7 @@ class TensorReader(ExitStack):
         file = self._file(shard)
         size_bytes = file.seek(0, os.SEEK_END)
         file.seek(0)
-        if (length := int.from_bytes(read_bytes(file, _LENGTH_BYTES), "little")) > _HEADER_BYTES_MAX:
+        if (length := int.from_bytes(read_bytes(file, _LENGTH_BYTES), "little")) > HEADER_BYTES_MAX:
             raise ValueError(f"it does not begin with a safetensors header; its format is {format_of(shard)}")
         first_byte = _LENGTH_BYTES + length
         check_size(size_bytes, first_byte)
@@ -133,7 +132,7 @@ class TensorReader(ExitStack):
         by_name, end = {}, 0
         for name, entry in sorted(entries.items(), key=lambda item: item[1].data_offsets):
             by_name[name] = source = self._source(shard, first_byte + end, name, entry)
-            if entry.data_offsets != (end, end := end + source.nbytes) or min(entry.shape, default=0) < 0:
+            if entry.data_offsets != (end, end := end + source.nbytes):
                 raise ValueError(f"the offsets of the tensor {name!r} do not match its shape and its neighbors")
         check_size(size_bytes, first_byte + end)
         if excess_bytes := size_bytes - first_byte - end:
@@ -144,6 +143,7 @@ class TensorReader(ExitStack):
         if entry.dtype not in _TYPES:
             raise ValueError(f"the tensor {name!r} has the type {entry.dtype}, which is not supported")
         type_name, item_bytes = _TYPES[entry.dtype]
+        check_shape(entry.shape, item_bytes)
         dtype = np.dtype(f"V{item_bytes}") if self._as_torch else numpy_dtype(type_name)
         blocks = partial(self._blocks, shard, first_byte, entry.shape, dtype)
         return BlockSource(entry.shape, dtype, blocks, type_name if self._as_torch else None)

@@ -4,7 +4,6 @@ The log of Spark's streaming sink is replayed. Those of Iceberg and Hudi need Av
 all of its files are current. `delta` reads Delta Lake tables.
 """
 
-import gzip
 import json
 import posixpath
 import re
@@ -24,6 +23,7 @@ _SPARK_BATCH: Final = re.compile(r"_spark_metadata/(?P<version>\d+)(?P<is_compac
 _HUDI_PART: Final = re.compile(r"(?P<group>.*)_[\d-]+_(?P<instant>\d+)\.parquet")
 _HUDI_INSTANT: Final = re.compile(r"\.hoodie/(timeline/)?(?P<instant>\d+)(_\d+)?\.(?P<action>.*)")
 _HUDI_UPDATES: Final = re.compile(r"(?!\.hoodie/)(.*/)?\.[^/]*\.log\.\d+[^/]*")
+_UNREADABLE: Final = (LookupError, TypeError, AttributeError, OverflowError, RecursionError, json.JSONDecodeError)
 
 
 class _UnsupportedError(Exception):
@@ -43,7 +43,7 @@ def current_parts(files: Files, parts: Files) -> Files:
                 raise _UnsupportedError("has no current files")
             if missing := current - own.keys():
                 raise _UnsupportedError(f"needs {min(missing)}, which is not in its folder")
-        except (_UnsupportedError, LookupError, TypeError, AttributeError, json.JSONDecodeError) as error:
+        except (_UnsupportedError, *_UNREADABLE) as error:
             cause = error if isinstance(error, _UnsupportedError) else "has a log that cannot be read"
             raise ValueError(
                 f"the {title} table {f'in {root} ' if root else ''}{cause}; read it with its own library, and pass it "
@@ -87,16 +87,15 @@ def _spark_parts(files: Files, parts: Files) -> set[str]:
     batches = sorted(filter(None, map(_SPARK_BATCH.fullmatch, files)), key=lambda found: int(found["version"]))
     start = max((index for index, found in enumerate(batches) if found["is_compact"]), default=0)
     # The first line is the format's version. Paths are absolute, and the table may have moved, but names are unique.
-    entries = [json.loads(line) for found in batches[start:] for line in _content(files[found[0]]).splitlines()[1:]]
-    names = {unquote(posixpath.basename(entry["path"])) for entry in entries}
+    lines = (line for found in batches[start:] for line in files[found[0]].read_metadata().splitlines()[1:])
+    names = {unquote(posixpath.basename(json.loads(line)["path"])) for line in lines}
     paths = {posixpath.basename(name): name for name in parts}
     return {paths.get(name, name) for name in names}
 
 
 def _iceberg_parts(files: Files, parts: Files) -> set[str]:
     newest = max(filter(None, map(_ICEBERG_METADATA.fullmatch, files)), key=lambda found: int(found["version"]))[0]
-    content = _content(files[newest])
-    table = json.loads(gzip.decompress(content) if newest.endswith(".gz.metadata.json") else content)
+    table = json.loads(files[newest].read_metadata(is_gzipped=newest.endswith(".gz.metadata.json")))
     summaries = {one["snapshot-id"]: one["summary"] for one in table.get("snapshots", [])}
     summary = summaries.get(table.get("current-snapshot-id"), {})
     if int(summary.get("total-data-files", 0)) != len(parts) or int(summary.get("total-delete-files", 0)):
@@ -118,7 +117,8 @@ def _hudi_parts(files: Files, parts: Files) -> set[str]:
         raise _UnsupportedError("has uncommitted files")
     for commit in (one for one in completed if one["action"] == "replacecommit"):
         # It names the file groups that it writes and those that it replaces, in JSON or in Avro.
-        content, earlier = _content(files[commit[0]]), (one for one in found if one["instant"] < commit["instant"])
+        content = files[commit[0]].read_metadata()
+        earlier = (one for one in found if one["instant"] < commit["instant"])
         if any(posixpath.basename(one["group"]).encode() in content for one in earlier):
             raise _UnsupportedError("has replaced files")
     return set(parts)
@@ -126,11 +126,6 @@ def _hudi_parts(files: Files, parts: Files) -> set[str]:
 
 def _below(root: str, files: Files) -> Files:
     return {name.removeprefix(root): file for name, file in files.items() if name.startswith(root)}
-
-
-def _content(location: Location) -> bytes:
-    with location.open() as file:
-        return file.read()
 
 
 _READERS: Final[Mapping[str | None, tuple[str, Callable[[Files, Files], set[str]]]]] = {

@@ -12,8 +12,8 @@ from weft.client.arrays.staging import check_name, staged
 from weft.client.regions.array_link import ArrayLink
 from weft.client.regions.region import Region
 from weft.client.session import Session
-from weft.client.sharing.stored_form import Bytes, Packer, Unpacker, Write
-from weft.client.sharing.values import node_of, root_of, value_of
+from weft.client.sharing.stored_form import Bytes, Packer, Write
+from weft.client.sharing.values import node_of, root_of, stored_value, value_of
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import BadArgument, RegionNotFound, RegionNotReady
 from weft.model.region import Replicas
@@ -63,8 +63,7 @@ def open_shared(session: Session, name: str, local: int | str | None, *, copy: b
             return own
         return paged_view(session, region, "private", _BYTE, (region.size_bytes,), local)
 
-    unpacker = Unpacker(content, writable, value_of, allow_pickle=allow_pickle)
-    return unpacker.value(unpacker.root)
+    return stored_value(content, writable, value_of, allow_pickle=allow_pickle)
 
 
 def find_shared(session: Session, name: str) -> Region:

@@ -17,7 +17,7 @@ from weft.client.formats.element_types import descr_of, dtype_of
 from weft.client.regions.array_link import ArrayLink
 from weft.client.session import Session
 from weft.client.sharing.stored_form import HEAD_BYTES, Node, Packer, Unpacker, manifest_end
-from weft.client.sharing.values import node_of, value_of
+from weft.client.sharing.values import node_of, stored_value, value_of
 from weft.model.array import ArrayDescription
 from weft.model.region import Replicas
 
@@ -68,8 +68,7 @@ def outline_of(link: ArrayLink) -> Any:
         source = BlockSource(shape, dtype, blocks, type_name if is_tensor else None)
         return known.setdefault(repr(node), source) if source.nbytes else source
 
-    unpacker = Unpacker(head, lambda: head, outline, allow_pickle=False)
-    return unpacker.value(unpacker.root)
+    return stored_value(head, lambda: head, outline, allow_pickle=False)
 
 
 def with_metadata(sources: Mapping[str, BlockSource], metadata: dict[str, str]) -> Mapping[str, BlockSource]:

@@ -15,6 +15,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from weft.client.sharing.element_count import ElementCounter
 from weft.model.errors import BadArgument
 
 Node = list[Any]
@@ -51,12 +52,14 @@ class Packer:
         self._parts: list[_Part] = []
         self._parts_bytes = 0
         self._open: set[int] = set()
+        self._elements = ElementCounter()
         self._known: dict[Hashable, list[int]] = {}
 
     def node(self, value: Any) -> Node:
-        """The node of a value. Raises CyclicValueError."""
+        """The node of a value. Raises CyclicValueError, and BadArgument if it has too many elements."""
         if id(value) in self._open:
             raise CyclicValueError
+        self._elements.check(value)
         self._open.add(id(value))
         try:
             return self._node_of(value, self)

@@ -5,6 +5,7 @@ function, so reading one runs no code of its writer's choice, except for a pickl
 """
 
 import pickle
+import struct
 import sys
 from collections import OrderedDict
 from collections.abc import Callable
@@ -19,6 +20,7 @@ from weft.client.arrays.assigned_value import contiguous_parts
 from weft.client.formats.element_types import descr_of, dtype_of
 from weft.client.sharing.dtypes import extras_of, with_extras, without_gaps
 from weft.client.sharing.stored_form import (
+    Bytes,
     CyclicValueError,
     Node,
     Packer,
@@ -27,7 +29,7 @@ from weft.client.sharing.stored_form import (
     Write,
     is_utf8,
 )
-from weft.model.errors import BadArgument
+from weft.model.errors import BadArgument, WeftError
 
 _LIBRARIES: Final = {"pandas": "pandas_values", "polars": "arrow_values", "pyarrow": "arrow_values", "torch": "tensors"}
 """The module with `pack`, `unpack` and `restore` for each optional library, whose name begins its kinds of nodes."""
@@ -41,6 +43,7 @@ _TEXTS: Final[dict[str, Callable[[str], object]]] = {
     "Decimal": Decimal,
 }
 _SCALAR_MODULES: Final = ("numpy", "ml_dtypes")
+_MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError, struct.error)
 _PART_BYTES: Final = 64 << 20
 _INLINE_BYTES_MAX: Final = 4_096
 _DECIMAL_BITS_MAX: Final = 14_000
@@ -69,6 +72,21 @@ def node_of(value: Any, packer: Packer) -> Node:
     except UnsupportedValueError as error:
         packer.drop_parts(first)
         return _pickled(value, packer, str(error))
+
+
+def stored_value(
+    content: Bytes, writable: Callable[[], Bytes], read: Callable[[Node, Unpacker], Any], *, allow_pickle: bool
+) -> Any:
+    """The value of a whole stored form, whose nodes `read` converts. Raises BadArgument if it is damaged."""
+    try:
+        unpacker = Unpacker(content, writable, read, allow_pickle=allow_pickle)
+        return unpacker.value(unpacker.root)
+    except WeftError:
+        raise
+    except _MALFORMED as error:
+        if allow_pickle:
+            raise  # It may come from the user's own classes.
+        raise BadArgument(f"this value cannot be read ({type(error).__name__}: {error}); share it again") from error
 
 
 def value_of(node: Node, unpacker: Unpacker) -> Any:
