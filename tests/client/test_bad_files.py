@@ -1,0 +1,80 @@
+"""`load` and `share` refuse absurd input at once, with one short message."""
+
+import gzip
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.fuzz.loaders import load_without_pool, with_length
+from weft.client.formats import location
+from weft.client.formats.location import Location
+from weft.client.sharing import element_count
+from weft.client.sharing.stored_form import Packer
+from weft.client.sharing.values import node_of, root_of
+from weft.model.errors import BadArgument
+
+
+def tensors(shape: list[int]) -> bytes:
+    return with_length(json.dumps({"a": {"dtype": "U8", "shape": shape, "data_offsets": [0, 0]}}).encode(), 8)
+
+
+def npy(shape: bytes) -> bytes:
+    return b"\x93NUMPY\x02\x00" + with_length(b"{'descr': '<f4', 'fortran_order': False, 'shape': (%s,)}" % shape, 4)
+
+
+FILES = {
+    "JSON is nested too deeply": with_length(b'{"a":' + b"[" * 100_000 + b"]" * 100_000 + b"}", 8),
+    "100,000 axes, and at most 64": tensors([2**60] * 100_000),
+    "impossibly large length": tensors([2**62, 2**62, 0]),
+    "its .npy header is invalid": npy(b"1+" * 30_000 + b"1"),
+    "characters omitted": npy(b"'%s'" % (b"a" * 60_000)),
+}
+
+
+@pytest.mark.parametrize("cause", FILES)
+def test_absurd_header_is_refused(tmp_path: Path, cause: str) -> None:
+    (tmp_path / "a").write_bytes(FILES[cause])
+    with pytest.raises(BadArgument, match=cause) as refusal:
+        load_without_pool(Location(str(tmp_path / "a")))
+    assert len(str(refusal.value)) < 500
+
+
+def test_named_pipe_is_refused_without_waiting(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "a.npy")
+    with pytest.raises(OSError, match="not a regular file"):
+        load_without_pool(Location(str(tmp_path / "a.npy")))
+
+
+def test_log_is_limited_after_decompression(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(location, "METADATA_BYTES_MAX", 1 << 20)
+    (tmp_path / "a.parquet").touch()
+    (tmp_path / "metadata").mkdir()
+    (tmp_path / "metadata/v1.gz.metadata.json").write_bytes(gzip.compress(b" " * (2 << 20)))
+    with pytest.raises(BadArgument, match=r"v1\.gz\.metadata\.json is too large.* 1\.0 MiB"):
+        load_without_pool(Location(str(tmp_path)))
+
+
+def test_links_to_folders_are_followed_except_in_circles(tmp_path: Path) -> None:
+    for name, other in ("ab", "ba"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "file").touch()
+        (tmp_path / name / "self").symlink_to(".")
+        (tmp_path / name / "other").symlink_to(f"../{other}")
+    assert list(Location(str(tmp_path / "a")).files()) == ["file", "other/file"]
+
+
+def test_value_that_doubles_at_each_level_is_refused() -> None:
+    value: object = 0
+    for _ in range(40):
+        value = [value, value]
+    with pytest.raises(BadArgument, match="more than 100,000,000 elements"):
+        root_of({"a": value}, Packer(node_of, allow_pickle=True))
+
+
+def test_repetitions_count_as_elements(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(element_count, "ELEMENTS_MAX", 12)
+    root_of([(1, 2, 3)] * 3, Packer(node_of, allow_pickle=False))
+    with pytest.raises(BadArgument, match="more than 12 elements"):
+        root_of([(1, 2, 3)] * 3 + [None], Packer(node_of, allow_pickle=False))

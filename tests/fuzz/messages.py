@@ -1,0 +1,64 @@
+"""What peers, coordinators and engines send, and what journals store."""
+
+import asyncio
+from functools import partial
+
+import msgspec
+
+from tests.api_client import FakeLender, running_coordinator
+from tests.fuzz.running import Parser
+from weft.api.regions import RegionInfo
+from weft.client.guest import firecracker_message
+from weft.client.transfers.uccl_descriptors import XferDesc, deserialize, serialize
+from weft.coordinator.committee.messages import Post
+from weft.coordinator.committee.peers import _parse_answer
+from weft.coordinator_client.call import ApiCall, parse, refusal
+from weft.coordinator_client.event_stream import EventStream
+from weft.coordinator_client.interfaces import Response
+from weft.core.snapshot import describe, parse_snapshot, snapshot_bytes
+from weft.dataplane import object_messages
+from weft.dataplane.endpoint_metadata import Metadata
+from weft.journal import MemoryJournal
+from weft.journal.envelope import Kind, unwrap, wrap
+from weft.model.batch import unseal
+from weft.receipts import Domain, SigningKey
+from weft.runtime.interfaces import Answer
+
+_PUBLISHER = SigningKey(bytes(32), Domain.PUBLISHER)
+
+
+def parsers() -> list[Parser]:
+    offer = object_messages.Offer(object_hash="ab" * 32, size_bytes=1, errand=2)
+    granted = object_messages.Granted(transfer_id=1, size_bytes=2, slot="a", advert=b"b")
+    post = Post(SigningKey(bytes(32), Domain.PEER), b"secret")
+    envelope = wrap(_PUBLISHER, bytes(16), Kind.BLOB, 1, b"payload")
+    return [
+        Parser("object request", object_messages.decode_request, [object_messages.encode(offer)]),
+        Parser("object answer", object_messages.decode_answer, [object_messages.encode(granted)]),
+        Parser("metadata", Metadata.decode, [Metadata(host="::1", port=1, device="mlx5").encode(), b"\1\2\3\4\0\1\1a"]),
+        Parser("descriptors", deserialize, [serialize([XferDesc(addr=1, size=2, mr_id=3, lkeys=[4], advert=b"a")])]),
+        Parser("Firecracker", firecracker_message._parse, [b'[{"base_host_virt_addr":4096,"size":4096,"offset":0}]']),
+        Parser("envelope", partial(unwrap, public_keys={_PUBLISHER.public}), [envelope]),
+        Parser("peer message", partial(post.open, is_reply=False), [post.close({}, b"", b"1", 2, is_reply=False)]),
+        Parser("peer answer", lambda body: _parse_answer("a", Answer(200, {}, body)), [b'{"envelope":"YQ=="}']),
+        *asyncio.run(_of_a_coordinator()),
+    ]
+
+
+async def _of_a_coordinator() -> list[Parser]:
+    async with running_coordinator(journal := MemoryJournal()) as client:
+        await client.create_cluster(lender := FakeLender(client, "a"))
+        region = msgspec.json.encode(await client.create_ready_region("a", 1, lender))
+        missing = (await client("GET", "/regions/b")).content
+        events = (await client("GET", "/events?follow=0")).content
+        batches = await journal.read(0, 100)
+        snapshot = describe(client.coordinator.writer.state)
+    call = ApiCall(operation="show_region", reply=RegionInfo)
+    last = max(batches, key=lambda one: len(one.body))
+    return [
+        Parser("response", lambda body: parse(call, Response(status=200, headers={}, body=body)), [region]),
+        Parser("refusal", lambda body: str(refusal(Response(status=404, headers={}, body=body))), [missing]),
+        Parser("events", lambda data: list(EventStream().feed(data)), [one + b"\n\n" for one in events.split(b"\n\n")]),
+        Parser("batch", partial(unseal, position=last.batch.position), [last.body]),
+        Parser("snapshot", partial(parse_snapshot, position=snapshot.position), [snapshot_bytes(snapshot)]),
+    ]
