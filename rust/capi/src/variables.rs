@@ -84,7 +84,7 @@ pub fn coordinator_url() -> Result<String, String> {
     let Some(path) = data_file("machine.json")?.filter(|path| given.is_empty() && path.exists()) else {
         return Ok(given);
     };
-    let machine: serde_json::Value = std::fs::read(&path)
+    let machine: serde_json::Value = read_file(&path)
         .and_then(|content| Ok(serde_json::from_slice(&content)?))
         .map_err(|error| format!("{} cannot be read: {error}; set WEFT_COORDINATOR", path.display()))?;
     let here = || format!("http://127.0.0.1:{}", machine["port"].as_u64().unwrap_or(8080));
@@ -105,7 +105,8 @@ pub fn switch(variable: &str) -> Result<Option<bool>, String> {
 pub fn encryption(secret: &[u8]) -> Result<Arc<Encryption>, String> {
     let encryption = Encryption::of_process(secret);
     let digest = origin_of(secret);
-    let stored = data_file("encryption")?.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+    let stored =
+        data_file("encryption")?.and_then(|path| String::from_utf8(read_file(&path).ok()?).ok()).unwrap_or_default();
     if let Some(is_on) = switch("WEFT_ENCRYPTION")?.or(stored.split_whitespace().eq(["on", &digest]).then_some(true)) {
         encryption.set_required(is_on);
     }
@@ -120,13 +121,18 @@ pub fn path(text: &str) -> PathBuf {
     }
 }
 
+/// Reads a file of settings or certificates, up to the size of a secret's.
+pub fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
+    secret_files::read(path).map(|(content, _)| content)
+}
+
 /// Reads a file with a secret. If others can read it too, this warns: refusing it would end programs that work.
 fn read_secret(variable: &str, path: &Path) -> Result<Vec<u8>, String> {
     let shown = path.display();
     let (content, is_exposed) =
         secret_files::read(path).map_err(|error| format!("{variable}: cannot read {shown}: {error}"))?;
     if is_exposed {
-        eprintln!("weft: {variable}: others can read {shown}; run: chmod 600 {shown}");
+        eprintln!("weft: {variable}: others can read {shown}; change its mode with chmod 600");
     }
     Ok(content)
 }
@@ -210,7 +216,7 @@ fn tls(value_of: impl Fn(&str) -> Result<String, String>) -> Result<Option<Arc<T
         parts.push(if *variable == TlsPart::Key.variable() {
             read_secret(variable, &path(text))?
         } else {
-            std::fs::read(path(text)).map_err(|error| format!("{variable}: cannot read {text}: {error}"))?
+            read_file(&path(text)).map_err(|error| format!("{variable}: cannot read {text}: {error}"))?
         });
     }
     let tls = Tls::from_pem(&parts[0], &parts[1], &parts[2]).map_err(|error| error.to_string())?;
