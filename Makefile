@@ -45,7 +45,7 @@ help-all:
 	@$(call GROUP,Start here,demo|coordinator|test)
 	@$(call GROUP,Build and install,build|wheels?|lib[a-z_.]+|install|nixl|docs|clean)
 	@$(call GROUP,After an edit,quick|check|format|coverage)
-	@$(call GROUP,Long checks,sim|chaos|test-[a-z]+)
+	@$(call GROUP,Long checks,sim|chaos|fuzz|test-[a-z]+)
 	@$(call GROUP,Benchmarks,bench[a-z-]*|scale)
 
 build: $(BUILD)/installed  ## makes .venv with Weft installed; PROFILE=release builds its Rust core as for a wheel

@@ -1,7 +1,7 @@
 # The checks and test suites. The Makefile at the root includes this file.
 # $(SET_UP) installs what a suite needs: see environments.toml.
 
-.PHONY: lint quick test test-all later-stages test-rust test-python test-fallbacks test-release test-chain coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu test-plugin check sim chaos
+.PHONY: lint quick test test-all later-stages test-rust test-python test-fallbacks test-release test-chain coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu test-plugin check sim chaos fuzz
 
 # The Python tests test the other two.
 TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload --exclude weft-run-protocol --exclude weft-run-server
@@ -224,6 +224,14 @@ sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged af
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION) --agents 6 --regions
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,100) $(SEED_OPTION) --agents 10 --members 4
 	@$(PYTHON) -m tests.simulation.administration --jobs $$(nproc) --seeds $(call SEED_COUNT,500) $(SEED_OPTION)
+
+FUZZ_SECONDS = $(or $(SECONDS),300)
+
+fuzz: build  ## mutated inputs for each group of parsers in Python and Rust, for SECONDS=300; SEED=7 picks other inputs
+	@$(SET_UP) short-tools
+	@for group in $$($(PYTHON) -c 'from tests.fuzz.__main__ import GROUPS; print(*GROUPS)'); do \
+	  $(PYTHON) -m tests.fuzz $$group --seconds $(FUZZ_SECONDS) $(SEED_OPTION); done
+	@FUZZ_SECONDS=$(FUZZ_SECONDS) SEED=$(SEED) cargo test --quiet $(TESTED_CRATES) --tests -- fuzz --show-output
 
 chaos: build  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies, then failovers, an outage and restarts under jobs; SEED=7 picks who
 	@$(SET_UP) tools postgres

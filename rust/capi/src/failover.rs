@@ -38,7 +38,7 @@ impl Failover {
             return Err(format!("the coordinator URL must start with http:// or https://, not {list:?}"));
         };
         let mut failover = Self { configured, learned: Vec::new(), current: first.clone(), cluster: None };
-        let stored = variables::data_file("coordinators.json")?.and_then(|path| std::fs::read(path).ok());
+        let stored = variables::data_file("coordinators.json")?.and_then(|path| variables::read_file(&path).ok());
         let known: Option<HashMap<String, Vec<String>>> = stored.and_then(|json| serde_json::from_slice(&json).ok());
         failover.learn(&first, known.iter().filter_map(|known| known.get(&first)).flatten().map(String::as_str), true);
         Ok(failover)
@@ -96,4 +96,19 @@ pub fn host_of(url: &str) -> Option<String> {
 /// Whether a URL names this machine by a loopback address.
 pub fn is_loopback(url: &str) -> bool {
     host_of(url).is_some_and(|host| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_lists_of_coordinators() {
+        weft_fuzz::fuzz(&[b"'https://ada:a,b@[::1]:8080/weft/, localhost:80'".to_vec()], |bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            if let Ok(mut failover) = Failover::new(variables::clean(&text)) {
+                failover.learn("http://localhost", text.split(','), true);
+            }
+        });
+    }
 }

@@ -134,4 +134,13 @@ mod tests {
         assert!(!decompress(&[&packed[..], &[0]].concat(), &mut [0; PAGE]));
         assert!(!decompress(&[&packed[..5], &[33], &packed[6..]].concat(), &mut [0; PAGE]));
     }
+
+    #[test]
+    fn fuzz_compressed_pages() {
+        let column: Vec<u8> = (0..PAGE as u32 / 4).flat_map(|number| (number * 7).to_le_bytes()).collect();
+        let packed = Compressor::default().pack(&column).expect("small numbers").to_vec();
+        let text = block::compress(&b"a page of text. ".repeat(PAGE / 16), None, false).expect("a page");
+        let mut page = vec![0; PAGE];
+        weft_fuzz::fuzz(&[packed, text], |bytes| _ = decompress(bytes, &mut page));
+    }
 }

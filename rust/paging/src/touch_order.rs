@@ -73,4 +73,13 @@ mod tests {
         assert_eq!(parse(&bytes[1..]), None);
         assert_eq!(parse(&[MAGIC.as_slice(), &[65, 0, 0, 0, 0, 0, 0, 0]].concat()), None);
     }
+
+    #[test]
+    fn fuzz_orders() {
+        let mut recorder = TouchRecorder::new(1000);
+        recorder.fetched(Run { first: 900, count: 64 });
+        weft_fuzz::fuzz(&[recorder.to_bytes()], |bytes| {
+            assert!(parse(bytes).unwrap_or_default().iter().all(|run| run.count <= WINDOW_PAGES_MAX));
+        });
+    }
 }

@@ -91,3 +91,14 @@ fn a_wrong_first_package_names_its_author() {
     let error = side.exchange(Packages::from([(2, second.clone()), (3, second)])).unwrap_err();
     assert_eq!(error.culprits(), [3]);
 }
+
+#[test]
+fn fuzz_shares() {
+    let share = committee(2, 2).remove(0);
+    let valid = [share.encode().unwrap(), share.group().encode().unwrap(), share.commit().unwrap().1];
+    weft_fuzz::fuzz(&valid, |bytes| {
+        _ = KeyShare::decode(bytes);
+        _ = weft_threshold::Group::decode(bytes);
+        _ = check_commitment(bytes);
+    });
+}

@@ -207,3 +207,17 @@ impl Keyring {
         held.map_or_else(|| grant.to_vec(), |held| held.mint(&current.grant_key))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_keyrings() {
+        weft_fuzz::fuzz(&[b"accept\n6162\n6364\n".to_vec(), b"retire\n6162\n".to_vec()], |text| {
+            if let Some(secrets) = Secrets::parse(text) {
+                assert!(secrets.accepted().iter().any(|keys| Arc::ptr_eq(keys, secrets.current())));
+            }
+        });
+    }
+}

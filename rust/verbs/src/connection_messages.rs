@@ -313,4 +313,27 @@ mod tests {
             assert!(decode_connect(&encode_connect(&side)).is_err(), "{side:?}");
         }
     }
+
+    #[test]
+    fn fuzz_messages() {
+        let valid = [
+            encode_connect(&side()),
+            Connected { side: side(), session: 1, lease_ms: 2, beacon_address: 3, beacon_key: 4 }.encode(),
+            Ring { side: side(), address: 1, key: 2 }.encode(),
+            Key { address: 4096, first: 1, length: 8192, key: 77, writable: true, valid_ms: 5, version: 3 }.encode(),
+            b"fe80::5054:ff:fe12:3456".to_vec(),
+            b"0xfe80000000000000505400fffe123456".to_vec(),
+        ];
+        weft_fuzz::fuzz(&valid, |bytes| {
+            _ = decode_connect(bytes);
+            _ = Connected::decode(bytes);
+            _ = Ring::decode(bytes);
+            _ = Key::decode(bytes);
+            _ = KeyRequest::decode(TOPIC_KEY, bytes);
+            _ = KeyRequest::decode(TOPIC_PART_KEY, bytes);
+            _ = decode_pair(bytes);
+            _ = decode_session(bytes);
+            _ = crate::parse_gid(&String::from_utf8_lossy(bytes));
+        });
+    }
 }

@@ -126,4 +126,13 @@ mod tests {
             let _ = unpack(&slot, 0, &mut [0; PAGE]);
         }
     }
+
+    #[test]
+    fn fuzz_slots() {
+        let compressed = lz4::block::compress(&[1; PAGE], None, false).expect("a page");
+        let mut packed = Packed::default();
+        (0..3).for_each(|page| packed.push(page, &compressed));
+        let mut into = [0; PAGE];
+        weft_fuzz::fuzz(&[packed.bytes()[..packed.used].to_vec()], |slot| _ = unpack(slot, 2, &mut into));
+    }
 }

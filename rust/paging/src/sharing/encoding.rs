@@ -234,4 +234,26 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn fuzz_packets() {
+        let peer = Peer { serial: 1, node: 2, incarnation: 3, address: "10.0.0.1:80".parse().unwrap() };
+        let roster = Roster { newest: 1, members: vec![peer] };
+        let report = Report { held: vec![0..1, 5..9], missing: vec![1..2, 3..4] };
+        let content = Content::Written { bytes: Bytes::from(&[1, 2, 3][..]) };
+        let bodies = [
+            Body::Up { frame: ToManager::Hello { roster: roster.clone(), report: Some(report) } },
+            Body::Down { frame: ToMember::Welcome { roster, touched: vec![0..1, 5..9] } },
+            Body::Down { frame: ToMember::Inherit { pages: 0..1, content } },
+        ];
+        let valid = bodies.map(|body| {
+            let mut bytes = Vec::new();
+            Packet { received: 2, body }.put(&mut bytes);
+            bytes
+        });
+        weft_fuzz::fuzz(&valid, |body| {
+            let bytes = [&(body.len() as u32).to_le_bytes()[..], body].concat();
+            assert_ne!(Packet::decode(&mut &bytes[..]), Ok(None));
+        });
+    }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::reading::Attachment;
 use crate::world::*;
+use weft_fuzz::{Random, seeds};
 use weft_transport::{Compression, Lane, TcpLane};
 use weft_wire::{
     CACHE_GRANT_TOPIC, CacheHead, CacheOperation, ChecksummedHead, ClientHello, ClientProof, FEATURE_CHECKSUMS,
@@ -17,41 +18,23 @@ use weft_wire::{
 
 const SEEDS_BY_DEFAULT: u64 = 400;
 
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: usize) -> usize {
-        // SplitMix64.
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (mixed ^ mixed >> 31) as usize % end
-    }
-
-    /// Changes half of the frames that it is given.
-    fn mutate(&mut self, mut frame: Vec<u8>) -> Vec<u8> {
-        for _ in 0..self.below(4).saturating_sub(1) {
-            let at = if self.below(2) == 0 { 4 + self.below(52) } else { self.below(frame.len()) };
-            match self.below(6) {
-                0 => frame.truncate(at.max(HEADER_BYTES)),
-                1 => frame.extend(pattern(self.below(200), self.0)),
-                2 => frame[at..].iter_mut().take(8).for_each(|byte| *byte = 0xff),
-                3 => frame[at] = self.below(10) as u8,
-                _ => frame[at] ^= 1 << self.below(8),
-            }
+/// Changes half of the frames that it is given.
+fn mutate(random: &mut Random, mut frame: Vec<u8>) -> Vec<u8> {
+    for _ in 0..random.below(4).saturating_sub(1) {
+        let at = if random.below(2) == 0 { 4 + random.below(52) } else { random.below(frame.len()) };
+        match random.below(6) {
+            0 => frame.truncate(at.max(HEADER_BYTES)),
+            1 => frame.extend(pattern(random.below(200), random.0)),
+            2 => frame[at..].iter_mut().take(8).for_each(|byte| *byte = 0xff),
+            3 => frame[at] = random.below(10) as u8,
+            _ => frame[at] ^= 1 << random.below(8),
         }
-        if self.below(10) > 0 {
-            let sum = crc32fast::hash(&frame[..HEADER_BYTES - 4]);
-            frame[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
-        }
-        frame
     }
-}
-
-fn seeds() -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    let first = number("SEED").unwrap_or(0);
-    first..first + number("SEEDS").unwrap_or(SEEDS_BY_DEFAULT)
+    if random.below(10) > 0 {
+        let sum = crc32fast::hash(&frame[..HEADER_BYTES - 4]);
+        frame[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
+    }
+    frame
 }
 
 fn frame(header: Header, payload: &[u8]) -> Vec<u8> {
@@ -120,7 +103,7 @@ fn request_frames() -> Vec<Vec<u8>> {
 #[test]
 fn server_survives_mutated_conversations() {
     let server = lender();
-    for seed in seeds() {
+    for seed in seeds(SEEDS_BY_DEFAULT) {
         let mut random = Random(seed);
         let features = (random.below(3) > 0).then(|| random.below(8) as u64);
         let (mut socket, frames) = match features {
@@ -130,7 +113,7 @@ fn server_survives_mutated_conversations() {
         for number in 0..6 {
             let is_opening = number == 0 && features.is_some();
             let chosen = frames[if is_opening { 0 } else { random.below(frames.len()) }].clone();
-            let mut bytes = if is_opening { chosen } else { random.mutate(chosen) };
+            let mut bytes = if is_opening { chosen } else { mutate(&mut random, chosen) };
             if features.is_some_and(|features| features & FEATURE_CHECKSUMS != 0) {
                 bytes.splice(..0, ChecksummedHead::of(number, &bytes).encode());
                 let at = random.below(20 * ChecksummedHead::BYTES);
@@ -150,7 +133,9 @@ fn server_survives_mutated_conversations() {
 fn client_survives_mutated_answers() {
     let listener = TcpListener::bind((host(), 0)).unwrap();
     let (address, mut connected_count) = (listener.local_addr().unwrap(), 0);
-    for seed in seeds() {
+    let mut tried_count = 0;
+    for seed in seeds(SEEDS_BY_DEFAULT) {
+        tried_count += 1;
         let identity = borrower().with_compression(Compression::Always);
         identity.encryption().set_required(seed % 8 == 7);
         std::thread::scope(|scope| {
@@ -163,7 +148,7 @@ fn client_survives_mutated_answers() {
             }
         });
     }
-    assert!(connected_count > 0 || seeds().count() < 50, "the mutations never let a handshake through");
+    assert!(connected_count > 0 || tried_count < 50, "the mutations never let a handshake through");
 }
 
 fn answer_with_mutations(mut socket: TcpStream, mut random: Random) -> std::io::Result<()> {
@@ -171,11 +156,14 @@ fn answer_with_mutations(mut socket: TcpStream, mut random: Random) -> std::io::
     let (header, payload) = receive(&mut socket)?;
     let hello = ClientHello::decode(&payload).unwrap_or_else(|_| client_hello());
     let proof = ServerHello::prove(&hello_key(SECRET), &hello, [5; 32], 1, "lender").encode();
-    socket.write_all(&random.mutate(frame(Header { tag: Hello::Server as u64, ..header }, &proof)))?;
+    socket.write_all(&mutate(&mut random, frame(Header { tag: Hello::Server as u64, ..header }, &proof)))?;
     let (request, features) = (receive(&mut socket)?.0.request, random.below(8) as u64);
-    socket.write_all(&random.mutate(frame(Header { offset: features, ..Header::new(Kind::Reply, request) }, &[])))?;
+    socket.write_all(&mutate(
+        &mut random,
+        frame(Header { offset: features, ..Header::new(Kind::Reply, request) }, &[]),
+    ))?;
     socket.read_exact(&mut [0; HEADER_BYTES])?;
-    let mut answer = random.mutate(frame(Header::new(Kind::Reply, request + 1), &[1; 50]));
+    let mut answer = mutate(&mut random, frame(Header::new(Kind::Reply, request + 1), &[1; 50]));
     if features & FEATURE_CHECKSUMS != 0 {
         answer.splice(..0, ChecksummedHead::of(0, &answer).encode());
     }

@@ -1,27 +1,10 @@
-//! Fuzzing from a corpus: each saved input, then thousands of its mutations from one seed, goes through every parser.
+//! Fuzzing from a corpus: each saved input, then thousands of mutations, go through every parser.
 //! Nothing may panic, and nothing may be accepted that breaks the guarantees of a block.
 //!
 //! `corpus/blocks.txt` has lines of hex, an arrow, and the expected result. Every input that
 //! ever revealed a defect stays there.
 
 use weft_unpack::{Block, Ends, Fragment, unpack};
-
-const MUTATIONS: u64 = 3_000;
-
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % bound.max(1) as u64).unwrap()
-    }
-}
 
 fn corpus(text: &str) -> Vec<(Vec<u8>, String)> {
     text.lines()
@@ -35,42 +18,6 @@ fn corpus(text: &str) -> Vec<(Vec<u8>, String)> {
             (bytes, outcome.to_owned())
         })
         .collect()
-}
-
-/// Flips bits, inserts boundary values, truncates, repeats, and splices two inputs.
-fn mutate(bytes: &mut Vec<u8>, other: &[u8], random: &mut Random) {
-    for _ in 0..=random.below(4) {
-        let at = random.below(bytes.len());
-        match random.below(6) {
-            0 if !bytes.is_empty() => bytes[at] ^= 1 << random.below(8),
-            1 if bytes.len() >= 4 => {
-                let at = at.min(bytes.len() - 4) & !3;
-                let telling = [0, 1, 15, 16, 17, 2048, 2049, 4096, i32::MAX as u32, u32::MAX];
-                bytes[at..at + 4].copy_from_slice(&telling[random.below(telling.len())].to_le_bytes());
-            }
-            2 => bytes.truncate(at),
-            3 => bytes.extend_from_within(at..),
-            4 => {
-                let from = random.below(other.len());
-                bytes.extend_from_slice(&other[from..]);
-            }
-            _ if !bytes.is_empty() => bytes[at] = random.next() as u8,
-            _ => {}
-        }
-        bytes.truncate(4096);
-    }
-}
-
-fn fuzz(saved: &[(Vec<u8>, String)], check: impl Fn(&[u8], &mut Random)) {
-    let mut random = Random(0x5745_4654);
-    for (bytes, _) in saved {
-        for _ in 0..MUTATIONS {
-            let mut mutant = bytes.clone();
-            let other = &saved[random.below(saved.len())].0;
-            mutate(&mut mutant, other, &mut random);
-            check(&mutant, &mut random);
-        }
-    }
 }
 
 fn of_block(bytes: &[u8]) -> String {
@@ -87,7 +34,8 @@ fn fuzz_blocks() {
     for (bytes, outcome) in &saved {
         assert_eq!(&of_block(bytes), outcome);
     }
-    fuzz(&saved, |bytes, _| {
+    let inputs: Vec<_> = saved.into_iter().map(|(bytes, _)| bytes).collect();
+    weft_fuzz::fuzz(&inputs, |bytes| {
         let Ok(block) = Block::decode(bytes) else { return };
         assert_eq!(block.encode(), bytes);
         let Ends { bounce_bytes, target_bytes } = block.ends();

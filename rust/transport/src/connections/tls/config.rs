@@ -271,3 +271,19 @@ pub(crate) fn provider() -> CryptoProvider {
         ..ring::default_provider()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::{Authority, Tls};
+
+    #[test]
+    fn fuzz_pem_files() {
+        let authority = Authority::make(1 << 30, 1 << 30).unwrap();
+        let own = Authority::of_key(&authority.key).unwrap().issue(&["a".to_owned()], 1 << 30, 1 << 30).unwrap();
+        let utf16 =
+            "\u{feff}".encode_utf16().chain(own.certificate.encode_utf16()).flat_map(u16::to_le_bytes).collect();
+        weft_fuzz::fuzz(&[own.certificate.into_bytes(), utf16], |pem| {
+            _ = Tls::from_pem(authority.certificate.as_bytes(), pem, own.key.as_bytes());
+        });
+    }
+}
