@@ -14,7 +14,7 @@ from typing import Any, Final
 import click
 
 from weft.cli.failure import CommandFailed
-from weft.model.shortening import shortened
+from weft.model.shortening import MESSAGE_LENGTH_MAX, shortened
 from weft.runtime.native_core import CoreMissingError, describe_missing_core
 
 __all__ = ["LazyGroup"]
@@ -60,8 +60,9 @@ class LazyGroup(click.Group):
         try:
             return super().invoke(ctx)
         except click.UsageError as error:
-            error.message = shortened(error.message)
-            raise
+            if len(message := error.format_message()) <= MESSAGE_LENGTH_MAX:
+                raise
+            raise click.UsageError(shortened(message), error.ctx) from None
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """The names of all commands, without importing any."""

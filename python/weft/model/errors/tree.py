@@ -25,7 +25,9 @@ class WeftError(Exception):
 
     def __init__(self, message: str, /, **facts: Any) -> None:
         self.message = shortened(message)
-        self.facts = {name: shortened(fact) if isinstance(fact, str) else fact for name, fact in facts.items()}
+        self.facts: dict[str, Any] = {
+            name: shortened(fact) if isinstance(fact, str) else fact for name, fact in facts.items()
+        }
         super().__init__(self.message)
 
     def __getattr__(self, name: str) -> Any:
