@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from weft.cli import output
-from weft.cli.clean_text import printable
+from weft.model.escaping import printable
 
 NASTY = "a\r\x1b]0;owned\x07\x1b[31mred\u202e\x9b5m\x00"
 

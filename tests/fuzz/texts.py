@@ -6,7 +6,6 @@ from functools import partial
 
 from tests.fuzz.running import Parser
 from weft.api.cluster import parse_address
-from weft.cli.clean_text import printable
 from weft.cli.job.allocation import expand_counts, expand_hosts
 from weft.cli.job.mounts import parse_mount
 from weft.client.guest.qemu_arguments import memory_bytes
@@ -18,6 +17,7 @@ from weft.model import ids, keyring
 from weft.model.celestia_namespace import parse_namespace
 from weft.model.endpoint import parse_gid
 from weft.model.engine_pool import parse_device_mask
+from weft.model.escaping import printable
 from weft.model.journal_address import parse_journal
 from weft.model.object import parse_object_hash
 from weft.model.object_name import parse_object_name

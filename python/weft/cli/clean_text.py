@@ -5,20 +5,13 @@ retitle the window, hide lines or type an answer. So everything that a command p
 in `weft.cli.output.console`, and all other text in the streams of `clean_streams`.
 """
 
-import re
 import sys
 from collections.abc import Iterable
-from typing import Any, Final, TextIO
+from typing import Any, TextIO
 
 import click
 
-_CONTROL: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
-"""Control codes, except tabs and new lines, and the marks that turn the direction of writing around."""
-
-
-def printable(text: str) -> str:
-    """Remove what a terminal would obey instead of showing it."""
-    return _CONTROL.sub("", text)
+from weft.model.escaping import printable, printable_json
 
 
 class _CleanStream:
@@ -47,5 +40,5 @@ def clean_streams() -> None:
 
 
 def echo_json(text: bytes) -> None:
-    """Print JSON. Control codes are escaped in it, so that programs get them and terminals do not."""
-    click.echo(_CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text.decode()))
+    """Print JSON, with control codes escaped."""
+    click.echo(printable_json(text.decode()))

@@ -10,7 +10,8 @@ from rich.segment import Segment
 from rich.style import Style
 from rich.table import Table
 
-from weft.cli.clean_text import echo_json, printable
+from weft.cli.clean_text import echo_json
+from weft.model.escaping import printable
 
 # `grep` and `less -S` handle long lines well, but not wrapped ones.
 _FILE_COLUMNS = 200

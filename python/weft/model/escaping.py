@@ -1,6 +1,6 @@
-"""Escapes users' text for the commands that Weft prints, and for the files that it writes for other programs.
+"""Escapes users' text for terminals, for the commands that Weft prints, and for other programs' files.
 
-Terminals have `weft.cli.clean_text`, and the paths and headers of requests `weft.coordinator_client.call`.
+Headers carry only tokens and ids, which are checked, a percent-encoded path, and `weft.model.actor`.
 """
 
 import glob
@@ -12,9 +12,21 @@ from typing import Final
 
 from weft.model.errors import BadArgument
 
+_CONTROL: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+"""Control codes, except tabs and new lines, and the marks that turn the direction of writing around."""
 _NOT_IN_UNITS: Final = re.compile(r'["\\\x00-\x1f\x7f-\x9f\ud800-\udfff]')
 """systemd's directives differ in how they read quotes and backslashes, and some have no escape for a line end."""
 _PLAIN_VALUE: Final = re.compile(r"[\w@%+=:,./~-]+", re.ASCII)
+
+
+def printable(text: str) -> str:
+    """Remove what a terminal would obey instead of showing it."""
+    return _CONTROL.sub("", text)
+
+
+def printable_json(text: str) -> str:
+    """The same JSON with control codes escaped, so that programs get them and terminals do not."""
+    return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def quote_word(text: str | PurePath) -> str:
