@@ -43,7 +43,6 @@ from weft.serve.request import (
     Stream,
     decode_body,
     decode_query,
-    read_body,
     split_query,
     take_at_least,
 )
@@ -148,13 +147,7 @@ class _Application:
                     await self._reach(at_least)
                 if route.query is not None:
                     call.query = decode_query(route.query, fields)
-            size_bytes = scope.get("state", {}).get(HEAD_BYTES, 0)
-            if bound.decoder is not None:
-                if family is Family.POOLS and media is not None:
-                    _check_media(media)
-                raw = await read_body(receive, route.body_bytes_max, REQUEST_MS_MAX)
-                size_bytes += len(raw)
-                call.body = decode_body(bound.decoder, raw or bound.empty_body)
+            size_bytes = scope.get("state", {}).get(HEAD_BYTES, 0) + await _take_body(bound, call, media)
             answer = self._answer if size_bytes <= SMALL_BYTES_MAX else partial(self._answer_large, size_bytes)
             reply = await answer(bound, call)
             status, media_type = route.status, JSON
@@ -294,6 +287,17 @@ class _Application:
         error = outcomes[0]
         if isinstance(error, Exception) and not isinstance(error, WeftError | TimeoutError):
             self._log.error("internal error in a stream", error, request_id=request_id)
+
+
+async def _take_body(bound: Bound, call: Call, media: bytes | None) -> int:
+    """Read and decode the body, if the route has one. Returns its size."""
+    if bound.decoder is None:
+        return 0
+    if bound.route.family is Family.POOLS and media is not None:
+        _check_media(media)
+    raw = await call.read(bound.route.body_bytes_max, REQUEST_MS_MAX)
+    call.body = decode_body(bound.decoder, raw or bound.empty_body)
+    return len(raw)
 
 
 async def _send_parts(stream: Stream, send: Send) -> None:

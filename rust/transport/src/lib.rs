@@ -44,8 +44,8 @@ pub use lender::extent::{Extent, PageState, Pages, WriterAnswer, written_bytes};
 pub use lender::partial_pages::FILL_BYTES_MAX;
 pub use lender::revocation::Bypass;
 pub use lender::serving::{
-    Admit, Admitted, BUFFERED_BYTES_MAX, CONNECTIONS_MAX, Counters, Granted, Inbox, MEMORY_PER_CONNECTION, Message,
-    MessageSink, RESERVED_TOPICS, Server, ServerConfig, SideChannel, Ticket,
+    Admit, Admitted, BUFFERED_BYTES_MAX, Counters, Granted, Inbox, Message, MessageSink, RESERVED_TOPICS, Server,
+    ServerConfig, SideChannel, Ticket,
 };
 pub use lender::spilling::SpillReport;
 pub use lender::store::Store;

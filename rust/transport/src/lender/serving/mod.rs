@@ -33,5 +33,5 @@ pub use counters::Counters;
 pub use grants::Granted;
 pub use inbox::{Inbox, Message, MessageSink, SideChannel, Ticket};
 pub use server::Server;
-pub use server_config::{CONNECTIONS_MAX, MEMORY_PER_CONNECTION, ServerConfig};
+pub use server_config::ServerConfig;
 pub use without_rdma::RESERVED_TOPICS;

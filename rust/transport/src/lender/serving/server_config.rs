@@ -12,9 +12,9 @@ use weft_sys::socket::Options;
 use crate::ConnectOptions;
 
 /// Each needs a descriptor.
-pub const CONNECTIONS_MAX: usize = 1024;
+const CONNECTIONS_MAX: usize = 1024;
 /// The buffers of a connection that moves bulk data under TLS grow to 0.8 MiB. The rest is for what is lent.
-pub const MEMORY_PER_CONNECTION: u64 = 2 << 20;
+const MEMORY_PER_CONNECTION: u64 = 2 << 20;
 
 /// Configuration of a server.
 #[derive(Clone, Debug)]
