@@ -24,7 +24,7 @@ FILL = f"""
 import numpy, weft
 cluster = weft.connect()
 mib = (cluster.capacity().free_bytes >> 20) - {4 * LENT_MIB // 5}
-cluster.array("filler", data=numpy.arange(mib << 17))
+cluster.array("filler", data=numpy.arange(mib << 17), replicas=1)
 """
 CHECK_FILLER = """
 import numpy, weft

@@ -222,7 +222,7 @@ def test_node_keeps_name_while_it_runs(tmp_path: Path, monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("flag", ["--again", "--restart"])
 @pytest.mark.parametrize(
-    ("journal", "trace"), [("", "journal.sqlite"), ("nats://127.0.0.1:9/typo?sync=unchecked", "nats-typo.tail")]
+    ("journal", "trace"), [("", "journal.sqlite"), ("nats://127.0.0.1:9/typo?monitor=none", "nats-typo.tail")]
 )
 def test_coordinator_without_its_journal_begins_no_cluster(tmp_path, monkeypatch, flag, journal, trace) -> None:
     config.store_machine(tmp_path, config.MachineSettings())

@@ -8,6 +8,7 @@ ROOT = Path(__file__).parents[2]
 LIMITS = {
     "HTTP request line and headers": "weft.serve.connection:HEAD_BYTES_MAX",
     "HTTP body": "weft.api.route:BODY_BYTES_MAX",
+    "A node's heartbeat": "weft.api.heartbeat:HEARTBEAT_BYTES_MAX",
     "HTTP headers of a request": "weft.serve.connection:HEADERS_MAX",
     "Time for a request's head": "weft.model.constants:REQUEST_MS_MAX",
     "Time in which a client reads none of its": "weft.serve.connection:WATCH_SEND_MS_MAX",

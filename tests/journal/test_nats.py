@@ -135,6 +135,11 @@ def test_server_without_immediate_sync_is_refused(tmp_path: Path) -> None:
         use(server.place("hasty"), lambda journal: journal.close())
 
 
+def test_url_without_monitors_is_refused(nats_server: NatsServer) -> None:
+    with pytest.raises(Misconfigured, match=r"sync_interval: always.*monitor=HOST:8222"):
+        use(parse_journal(nats_server.url, "WEFT_JOURNAL"), lambda journal: journal.close())
+
+
 def test_every_server_that_is_up_must_sync(nats_server: NatsServer, tmp_path: Path) -> None:
     place = nats_server.place("monitored")
     with NatsServer(tmp_path, sync="2m") as hasty:
@@ -433,7 +438,7 @@ def test_login_and_permission_errors_are_reported(tmp_path: Path) -> None:
     with NatsServer(tmp_path, settings=[USERS.format(limits="enabled")]) as server:
 
         def place(login: str) -> JournalPlace:
-            url = f"nats://{login}@127.0.0.1:{server.port}/rights?sync=unchecked"
+            url = f"nats://{login}@127.0.0.1:{server.port}/rights?monitor=none"
             return parse_journal(url, "WEFT_JOURNAL")
 
         use(place("weft:p%2Fa%3Fs%23s%2520"), lambda journal: journal.append(LOG[0], Position(0)))
@@ -446,7 +451,7 @@ def test_login_and_permission_errors_are_reported(tmp_path: Path) -> None:
 def test_account_with_size_limit_gets_limited_streams(tmp_path: Path) -> None:
     limits = "{ max_file: 64M, max_mem: 8M, max_bytes_required: true }"
     with NatsServer(tmp_path, settings=[USERS.format(limits=limits)]) as server:
-        url = f"nats://weft:p%2Fa%3Fs%23s%2520@127.0.0.1:{server.port}/sized?sync=unchecked"
+        url = f"nats://weft:p%2Fa%3Fs%23s%2520@127.0.0.1:{server.port}/sized?monitor=none"
 
         async def scenario(journal: NatsJournal) -> None:
             tail = await journal.tail()

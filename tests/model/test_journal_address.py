@@ -11,7 +11,7 @@ from weft.model.journal_address import JournalKind, parse_journal
     [
         ("memory", "memory", (), "weft", 1, ""),
         (" sqlite ", "sqlite", (), "weft", 1, ""),
-        ("nats://a:4222?sync=unchecked", "nats", ("nats://a:4222",), "weft", 1, ""),
+        ("nats://a:4222?monitor=none", "nats", ("nats://a:4222",), "weft", 1, ""),
         (
             "nats://u:p@a:1,b:2/log?replicas=3&monitor=a:3,b:4",
             "nats",
@@ -58,9 +58,7 @@ def test_setting_names_journal_servers_and_options(
         ("nats://u:secret@a:1,,b:2", "names no server"),
         ("nats://a:1?replicas=2", "replicas"),
         ("nats://a:1?replica=3", "replica"),
-        ("nats://a:1/Two Words?sync=unchecked", "name"),
-        ("nats://u:secret@a:1", "sync_interval: always.*monitor="),
-        ("nats://a:1?sync=yes", "unchecked"),
+        ("nats://a:1/Two Words?monitor=none", "name"),
         ("postgres://u:secret@h", "database"),
         ("nats://[x", "not a valid address"),
         ("postgres://u:secret@[x/db", "not a valid address"),

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import ssl
+import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -28,7 +29,7 @@ class App:
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         size_bytes = 0
-        while (message := await receive())["type"] == "http.request":
+        while scope["path"] != "/unread" and (message := await receive())["type"] == "http.request":
             size_bytes += len(message["body"])
             if not message["more_body"]:
                 break
@@ -296,3 +297,17 @@ async def test_unfinished_requests_keep_out_no_client(connect: Connect) -> None:
     late = await connect()
     late.send(head(0))
     assert (await late.answer())[0] == 200
+
+
+async def test_answered_request_is_freed(connect: Connect) -> None:
+    clients = [await connect() for _ in range(20)]
+    request = b"POST /unread?%b HTTP/1.1\r\nx: %b\r\ncontent-length: 50000\r\n\r\n" % ((b"x" * 30_000,) * 2)
+    tracemalloc.start()
+    try:
+        for client in clients:
+            client.send(request + bytes(50_000))
+            assert (await client.answer())[0] == 200
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert kept_bytes < len(clients) * 25_000

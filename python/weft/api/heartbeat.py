@@ -38,7 +38,11 @@ PEERS_VERSION: Final = "peers_version"
 TRANSPORTS_MAX: Final = 8
 """Transports in one report: twice the number that exist, to accept nodes of later versions."""
 REPORT_COUNT_MAX: Final = 16_384
-"""Extents, peers or counters in one heartbeat. More would hardly fit into a body."""
+"""Peers or counters in one heartbeat."""
+EXTENTS_REPORTED_MAX: Final = 131_072
+"""The 65,536 extents that a lender can hold, and as many that it has refused."""
+HEARTBEAT_BYTES_MAX: Final = 16 << 20
+"""So many extents need about 10 MiB."""
 REGION_BYTES: Final = "region_bytes:"
 """With a region's id, the counter of the bytes that peers have asked to read or write in it."""
 PROTECTIONS: Final = ("", "none", "checksums", "tls")
@@ -176,7 +180,7 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     pools: Annotated[list[PoolBody], Meta(max_length=POOLS_MAX)] | None = None
     seats: Annotated[list[SeatBody], Meta(max_length=POOLS_MAX)] | None = None
     reserved_bytes: Count = 0
-    extents: Annotated[list[ExtentReport], Meta(max_length=REPORT_COUNT_MAX)] = []
+    extents: Annotated[list[ExtentReport], Meta(max_length=EXTENTS_REPORTED_MAX)] = []
     peers: Annotated[list[PeerReport], Meta(max_length=REPORT_COUNT_MAX)] = []
     unreachable: Annotated[list[UnreachablePeer], Meta(max_length=REPORT_COUNT_MAX)] | None = None
     counters: Annotated[dict[Text, Count], Meta(max_length=256)] = {}
@@ -305,6 +309,7 @@ HEARTBEAT: Final[tuple[Route, ...]] = (
         body=BeatBody,
         reads=HeardBeat,
         always_has_room=True,
+        body_bytes_max=HEARTBEAT_BYTES_MAX,
         reply=BeatReply,
         errors=(*NODE_ERRORS, errors.IncarnationRetired, errors.NodeBanned, *WRITE_ERRORS),
     ),

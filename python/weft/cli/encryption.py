@@ -17,6 +17,7 @@ from weft.cli.coordinators import writer_url
 from weft.cli.failure import CommandFailed
 from weft.cli.protection import describe_protection, name_some
 from weft.client import Cluster
+from weft.config.encryption import restored_on_failure
 from weft.coordinator_client.encryption import ENCRYPTION_HEADER, PROBE
 from weft.coordinator_client.failover import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
 from weft.coordinator_client.http import SyncHttpxHttp
@@ -96,15 +97,10 @@ def _switch_coordinator(cluster: Cluster, setting: str) -> None:
 
         if announced() is None:
             raise CommandFailed(f"the coordinator at {cluster.url} runs an older version; upgrade it first")
-        was_on, has_followed = config.is_encrypted({}, cluster.secret, directory), False
-        config.store_encryption(directory, cluster.secret, is_on=setting == "on")
-        try:
-            has_followed = _wait(_COORDINATOR_S, lambda: announced() == setting)
-        finally:
-            if not has_followed:
-                config.store_encryption(directory, cluster.secret, is_on=was_on)
-    if not has_followed:
-        raise CommandFailed(f"the coordinator did not switch; {remedy}, and start it without WEFT_ENCRYPTION")
+        with restored_on_failure(directory):
+            config.store_encryption(directory, cluster.secret, is_on=setting == "on")
+            if not _wait(_COORDINATOR_S, lambda: announced() == setting):
+                raise CommandFailed(f"the coordinator did not switch; {remedy}, and start it without WEFT_ENCRYPTION")
 
 
 def _have_nodes_followed(cluster: Cluster, setting: str) -> bool:

@@ -6,17 +6,19 @@ On the coordinator's machine the file is the cluster's setting. Elsewhere it is 
 its first request in clear text. It names the secret that it applies to, because a program may use another cluster too.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from weft.config.credentials import joined_directory
-from weft.config.machine import replace_private_file, service_user
+from weft.config.machine import SETTINGS_BYTES_MAX, replace_private_file, service_user
 from weft.config.reading import text_of
 from weft.config.used_journals import has_used_journal
 from weft.config.values import is_set
 from weft.model.errors import Misconfigured
 from weft.model.keyring import cluster_of
+from weft.runtime.bounded_files import read_regular
 
 ENCRYPTION_FILE: Final = "encryption"
 _ON: Final = b"on"
@@ -68,6 +70,20 @@ def store_encryption(directory: Path, secret: bytes, *, is_on: bool) -> None:
     _store(directory, _words(_ON if is_on else _OFF, secret))
 
 
+@contextmanager
+def restored_on_failure(directory: Path) -> Iterator[None]:
+    """Undo the block's change of the setting if it raises."""
+    before = _stored(directory)
+    try:
+        yield
+    except BaseException:
+        if before:
+            _store(directory, before)
+        else:
+            (directory / ENCRYPTION_FILE).unlink(missing_ok=True)
+        raise
+
+
 def _store(directory: Path, words: list[bytes]) -> None:
     replace_private_file(directory / ENCRYPTION_FILE, b" ".join(words) + b"\n", owner=service_user(directory))
 
@@ -75,7 +91,7 @@ def _store(directory: Path, words: list[bytes]) -> None:
 def _stored(directory: Path) -> list[bytes]:
     path = directory / ENCRYPTION_FILE
     try:
-        return path.read_bytes().split()
+        return read_regular(path, SETTINGS_BYTES_MAX).split()
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         # The directory may be another user's, with the secret given in a variable.
         return []

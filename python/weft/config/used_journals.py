@@ -18,4 +18,4 @@ def last_used_shared_journal(directory: Path) -> bool:
 
 def has_used_journal(directory: Path) -> bool:
     """Whether a coordinator has opened a journal of any kind from this directory."""
-    return any(any(directory.glob(pattern)) for pattern in ("journal.sqlite*", *_SHARED_TAILS, CHAIN_FILE))
+    return any(any(directory.glob(pattern)) for pattern in ("journal.sqlite*", *_SHARED_TAILS, "chain/*"))

@@ -40,6 +40,7 @@ from weft.config import (
     read_committee_settings,
     read_coordinator_settings,
     read_layer_settings,
+    read_token_file,
     unused_settings,
 )
 from weft.config.credentials import is_secret_quoted
@@ -72,6 +73,7 @@ from weft.journal.snapshot_store import SnapshotFolder
 from weft.keys.machine_key import open_machine_key
 from weft.model.availability import Acknowledgement, Role
 from weft.model.errors import JournalLocked, Misconfigured, WeftError
+from weft.model.escaping import printable
 from weft.model.journal_address import JournalKind
 from weft.receipts import SigningKey
 from weft.receipts.publisher_key import PublisherKey
@@ -124,7 +126,7 @@ def main(arguments: list[str] | None = None) -> int:
             founding = found_chain(flags.found_chain, flags.member, settings, os.environ, clock, SystemRandom(), log)
             sys.stdout.write(asyncio.run(founding) + "\n")
             return 0
-        set_up_encryption(os.environ, settings)
+        set_up_encryption(os.environ, settings, log)
         offline = OfflineLedger(
             settings, _snapshots(settings, PublisherKey(settings.keyring)), os.environ, clock, SystemRandom(), log
         )
@@ -145,7 +147,7 @@ def main(arguments: list[str] | None = None) -> int:
             runner.run(_serve(settings, limits, membership, listener, clock, log))
     except WeftError as error:
         # `weft up` shows the last line, and a database driver's message may have several.
-        sys.stderr.write(f"weft coordinator: {' '.join(str(error).splitlines())}\n")
+        sys.stderr.write(f"weft coordinator: {printable(' '.join(str(error).splitlines()))}\n")
         return 2 if isinstance(error, Misconfigured | JournalLocked) else 1
     return 0
 
@@ -195,7 +197,8 @@ async def _serve(
     coordinator = _assemble(settings, limits, opened, layers, keys, machine_key, listener.getsockname()[1], clock, log)
     try:
         if membership is None and not is_loopback(settings.host) and await opened.journal.tail() == 0:
-            check_new_credentials(settings.secret, settings.tokens)
+            in_file = () if settings.token_file is None else read_token_file(settings.token_file)
+            check_new_credentials(settings.secret, (*settings.tokens, *in_file))
         await check_layers(layers)
         await coordinator.start()
     except BaseException:

@@ -7,12 +7,13 @@ from weft.config import CoordinatorSettings, is_encrypted, is_loopback
 from weft.config.encryption import choose_encryption, is_turned_off
 from weft.model.errors import Misconfigured
 from weft.runtime.native_core import describe_missing_core, has_core
+from weft.telemetry import Log
 
 CREDENTIAL_LENGTH_MIN: Final = 16
 """Anyone who can connect can test guesses of the secret offline. So many random characters have about 100 bits."""
 
 
-def set_up_encryption(env: Mapping[str, str], settings: CoordinatorSettings) -> None:
+def set_up_encryption(env: Mapping[str, str], settings: CoordinatorSettings, log: Log) -> None:
     """Store whether the cluster is encrypted. Raises `Misconfigured` if that needs the Rust core, which is missing."""
     secret, directory = settings.secret, settings.data_dir
     if not has_core():
@@ -25,6 +26,10 @@ def set_up_encryption(env: Mapping[str, str], settings: CoordinatorSettings) -> 
                 variable="WEFT_ENCRYPTION",
             )
     choose_encryption(env, secret, directory, can_encrypt=has_core())
+    if not (
+        is_loopback(settings.host) or is_encrypted(env, secret, directory) or is_turned_off(env, secret, directory)
+    ):
+        log.warning("this cluster is not encrypted; `weft encryption on` encrypts it, and keeps its data")
 
 
 def check_new_credentials(secret: bytes, tokens: tuple[str, ...] = ()) -> None:

@@ -13,6 +13,7 @@ def main() -> int:
     """Print why this Python cannot run a coordinator with these variables; returns the exit status."""
     try:
         place = parse_journal(text_of(os.environ, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
+        place.require_monitors()
         import_module("weft.coordinator.__main__")
         if place.is_shared:
             import_module(f"weft.journal.{place.kind}")

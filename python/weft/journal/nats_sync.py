@@ -15,6 +15,7 @@ from weft.model.url_redaction import redact
 
 async def check_sync(place: JournalPlace) -> None:
     """Check the servers that are up. Raises `Misconfigured`, or `JournalFailed` if none is."""
+    place.require_monitors()
     if not place.monitors:
         return
     async with httpx.AsyncClient(trust_env=False, timeout=CONNECT_MS_MAX / 1_000) as http:

@@ -38,12 +38,23 @@ class JournalPlace(msgspec.Struct, frozen=True, kw_only=True):
     name: str = "weft"
     replicas: int = 1
     monitors: tuple[str, ...] = ()
+    lacks_monitors: bool = False
     shown: str = ""
 
     @property
     def is_shared(self) -> bool:
         """Whether other coordinators can use this journal too."""
         return self.kind in SHARED_KINDS
+
+    def require_monitors(self) -> None:
+        """Raise `Misconfigured` for a NATS URL that neither names monitoring addresses nor says `monitor=none`."""
+        if self.lacks_monitors:
+            raise Misconfigured(
+                "by default, NATS acknowledges a write two minutes before it syncs it; set `sync_interval: always` "
+                "and `http_port: 8222` on the servers, and add `monitor=HOST:8222,...` to the query of WEFT_JOURNAL, "
+                "so that Weft can check that. If the servers have no monitoring port, add `monitor=none`",
+                variable="WEFT_JOURNAL",
+            )
 
 
 def parse_journal(text: str, variable: str) -> JournalPlace:
@@ -81,26 +92,18 @@ def _parse_nats(parts: SplitResult, variable: str) -> JournalPlace:
     addresses = [host.strip() for host in hosts.split(",")]
     if not all(addresses):
         raise Misconfigured(f"{variable} names no server after {parts.scheme}://", variable=variable)
-    query = _read_query(parts, ("replicas", "monitor", "sync"), variable)
+    query = _read_query(parts, ("replicas", "monitor"), variable)
     replicas = query.get("replicas", "1")
     if replicas not in ("1", "3", "5"):
         raise Misconfigured(f"{variable}: replicas must be 1, 3 or 5, not {replicas!r}", variable=variable)
-    if query.get("sync", "unchecked") != "unchecked":
-        raise Misconfigured(f"{variable}: sync can only be `unchecked`", variable=variable)
     monitors = [one.strip() for one in query.get("monitor", "").split(",") if one.strip()]
-    if not monitors and "sync" not in query:
-        raise Misconfigured(
-            f"{variable}: by default, NATS acknowledges a write two minutes before it syncs it; set `sync_interval: "
-            "always` and `http_port: 8222` on the servers, and add `monitor=HOST:8222,...` to this URL's query, so "
-            "that Weft can check that. If the servers have no monitoring port, add `sync=unchecked`",
-            variable=variable,
-        )
     return JournalPlace(
         kind=JournalKind.NATS,
         servers=tuple(f"{parts.scheme}://{login}{at}{address}" for address in addresses),
         name=_read_name(parts.path.strip("/") or "weft", variable),
         replicas=int(replicas),
-        monitors=tuple(one if "://" in one else f"http://{one}" for one in monitors),
+        monitors=tuple(one if "://" in one else f"http://{one}" for one in monitors if one != "none"),
+        lacks_monitors=not monitors,
         shown=f"{parts.scheme}://{','.join(addresses)}",
     )
 

@@ -52,7 +52,7 @@ from weft.telemetry import Log, Metrics
 REQUESTS_MAX: Final = 4_096
 """Concurrent requests, not counting heartbeats, which wait most of the time and are always accepted."""
 REQUEST_BYTES_MAX: Final = 32 * MIB
-"""The heads and bodies of all concurrent requests, not counting small ones."""
+"""The heads and bodies of all concurrent requests, not counting small ones and heartbeats, of which a node has one."""
 
 JSON: Final = b"application/json"
 _PATH_HEADER: Final = PATH_HEADER.encode()
@@ -148,7 +148,8 @@ class _Application:
                 if route.query is not None:
                     call.query = decode_query(route.query, fields)
             size_bytes = scope.get("state", {}).get(HEAD_BYTES, 0) + await _take_body(bound, call, media)
-            answer = self._answer if size_bytes <= SMALL_BYTES_MAX else partial(self._answer_large, size_bytes)
+            is_counted = size_bytes > SMALL_BYTES_MAX and not route.always_has_room
+            answer = partial(self._answer_large, size_bytes) if is_counted else self._answer
             reply = await answer(bound, call)
             status, media_type = route.status, JSON
             if type(reply) is Content:

@@ -45,6 +45,8 @@ _DROPPED_BYTES_MAX: Final = 1 << 20
 """How much of a refused request is still read. If the connection closed at once, the client might not see the error."""
 _PIPELINED_BYTES: Final = 4 * KIB
 """The objects of a request that waits for its turn."""
+_READ_S: Final = 0.01
+"""By then a handler has taken its body, unless it wants none."""
 _SURPLUS_S: Final = 0.5
 """How long a connection beyond the limit may take to begin TLS, so that it can read its refusal."""
 _INVALID: Final = "Invalid HTTP request received."
@@ -71,7 +73,10 @@ class IdleConnections:
             return False
         longest = next(iter(self._idle))
         self.remove(longest)
-        longest.transport.close()
+        if longest.transport.get_write_buffer_size():
+            longest.evict()
+        else:
+            longest.transport.close()
         return True
 
 
@@ -120,13 +125,14 @@ class Connection(HttpToolsProtocol):
         self._unset_keepalive_if_required()
         self._end_deadline()
         self.resume_writing()
-        self._held.set(self, 0)
         super().connection_lost(exc)
         # uvicorn tells only the last of pipelined requests.
         for cycle in self._followed:
             cycle.disconnected = True
             cycle.message_event.set()
         self._free_requests()
+        self._request_bytes = 0
+        self._held.set(self, 0)
 
     def evict(self) -> None:
         """Close at once, and free the buffers: many other connections may be read before `connection_lost`."""
@@ -154,7 +160,10 @@ class Connection(HttpToolsProtocol):
         self._unparsed_bytes += self._chunk_bytes
         self._unset_keepalive_if_required()
         self._parse(data)
-        if self.transport.is_closing() or self._dropped_bytes >= 0:
+        if self.transport.is_closing():
+            self._watch_closing()
+            return
+        if self._dropped_bytes >= 0:
             return
         self._count_held()
         if self._unparsed_bytes > HEAD_BYTES_MAX or len(self.headers or ()) > HEADERS_MAX:
@@ -164,6 +173,7 @@ class Connection(HttpToolsProtocol):
                 # This is a body's trailer or the next request's head. An error would end up inside the current answer.
                 self.transport.close()
                 self.headers.clear()
+                self._watch_closing()
         elif self._deadline is None and (self._is_in_head or self._is_idle):
             self._deadline = self.loop.call_later(REQUEST_MS_MAX / 1_000, self._give_up)
 
@@ -208,6 +218,8 @@ class Connection(HttpToolsProtocol):
             self.idle.remove(self)
         if not self.pipeline:
             self._request_bytes = 0
+            if len(self.cycle.body) > SMALL_BYTES_MAX:
+                self.loop.call_later(_READ_S, self._count_held)
         super().on_message_complete()
 
     def send_400_response(self, msg: str) -> None:
@@ -222,12 +234,13 @@ class Connection(HttpToolsProtocol):
     def on_response_complete(self) -> None:
         """Wait for the next request, or for the rest of a body that was not read."""
         super().on_response_complete()
-        if self.transport.is_closing() or not self._is_idle:
+        if self._is_idle and not self._is_in_head:
+            self._forget_request()
+        if self.transport.is_closing():
+            self._watch_closing()
             return
-        if self._request_bytes and not self._is_in_head:
-            self._request_bytes, self._followed = 0, []
-            self._free_requests()
-            self._count_held()
+        if not self._is_idle:
+            return
         self.idle.add(self)
         if self.cycle.more_body and self._deadline is None:
             self._deadline = self.loop.call_later(REQUEST_MS_MAX / 1_000, self._give_up)
@@ -264,7 +277,27 @@ class Connection(HttpToolsProtocol):
 
     def _count_held(self) -> None:
         unsent_bytes = 0 if self._unsent is None else self.transport.get_write_buffer_size()
-        self._held.set(self, self._request_bytes + len(self.pipeline) * _PIPELINED_BYTES + unsent_bytes)
+        unread_bytes = 0 if self.cycle is None or self.cycle.more_body else len(self.cycle.body)
+        self._held.set(self, self._request_bytes + len(self.pipeline) * _PIPELINED_BYTES + unread_bytes + unsent_bytes)
+
+    def _forget_request(self) -> None:
+        """Free a request that was answered. Its token stays, so that a rotation can close the connection."""
+        cycle = self.cycle
+        if cycle.scope["state"][HEAD_BYTES]:
+            token = dict(self.headers).get(b"authorization", b"")[:SMALL_BYTES_MAX]
+            self.url, self.headers[:] = b"", [(b"authorization", token)]
+            cycle.scope["path"], cycle.scope["raw_path"], cycle.scope["query_string"] = "", b"", b""
+        if self._request_bytes or cycle.body:
+            self._request_bytes, self._followed, cycle.body = 0, [], cycle.body[:0]
+            self._count_held()
+
+    def _watch_closing(self) -> None:
+        """Closing waits until the client has read everything, which it may never do."""
+        if self in self.connections and self.transport.get_write_buffer_size():
+            self.idle.add(self)
+            if self._unsent is None:
+                self._watch_sending()
+                self._count_held()
 
     def _free_requests(self) -> None:
         """Free what no handler will read. The objects refer to each other, and would wait for the collector."""
@@ -272,7 +305,8 @@ class Connection(HttpToolsProtocol):
         if self._is_in_head or self._is_too_large:
             self.headers.clear()
             self.url = b""
-        if self.cycle is not None and self.cycle.more_body:
+        if self.cycle is not None and (self.cycle.more_body or self.transport.is_closing()):
+            self.cycle.disconnected = True  # Its handler must not take the rest for the whole body.
             self.cycle.body = self.cycle.body[:0]
 
     def _check_user(self) -> bool:

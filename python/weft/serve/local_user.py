@@ -10,6 +10,8 @@ _SOCK_DIAG_BY_FAMILY: Final = 20
 _REQUEST_FLAG: Final = 1
 _ALL_STATES: Final = 0xFFFF_FFFF
 _NO_COOKIE: Final = b"\xff" * 8
+_LOOPBACK_INTERFACE: Final = 1
+"""This also finds a socket that is bound to no interface."""
 _TIMEOUT_S: Final = 1.0
 _REPLY_BYTES_MAX: Final = 4_096
 
@@ -36,7 +38,7 @@ def is_own_user(client: Address, server: Address) -> bool:
 def _owner(client: Address, server: Address) -> int | None:
     family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
     ends = _ENDS.pack(client[1], server[1], socket.inet_pton(family, client[0]), socket.inet_pton(family, server[0]))
-    request = _REQUEST.pack(family, socket.IPPROTO_TCP, _ALL_STATES, ends, 0, _NO_COOKIE)
+    request = _REQUEST.pack(family, socket.IPPROTO_TCP, _ALL_STATES, ends, _LOOPBACK_INTERFACE, _NO_COOKIE)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
         kernel.settimeout(_TIMEOUT_S)
         kernel.send(_HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _REQUEST_FLAG) + request)

@@ -20,6 +20,7 @@ from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S
 from tests.process.releases import package_of
 from weft import config
+from weft.config.encryption import restored_on_failure
 from weft.model.grant import http_token
 from weft.serve.local_user import is_own_user
 
@@ -106,6 +107,14 @@ def test_setting_of_the_first_start_stays(tmp_path, first, setting):
     for variables in (first, {}):
         with Coordinator(tmp_path, **variables) as coordinator:
             assert encryption_of(coordinator) == setting
+
+
+def test_failed_switch_leaves_no_setting(tmp_path):
+    with pytest.raises(LookupError), restored_on_failure(tmp_path):  # noqa: PT012
+        config.store_encryption(tmp_path, SECRET.encode(), is_on=False)
+        raise LookupError
+    with Coordinator(tmp_path, WEFT_SECRET=SECRET) as coordinator:
+        assert encryption_of(coordinator) == "on"
 
 
 def test_another_secret_does_not_turn_encryption_off(tmp_path):

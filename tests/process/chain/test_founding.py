@@ -30,7 +30,9 @@ def test_three_commands_migrate_a_cluster_with_its_data(hosts):
     invitation = f"{ada.run('weft', 'secret', 'show').strip()}@{ada.address}"
     for machine in (members[1], user):
         machine.run(*path, "weft", "up", "--join", invitation, "--lend", "0" if machine is user else "16MiB")
-    user.run(sys.executable, "-c", ARRAY.format("numbers", ", data=numpy.arange(3 << 20)"))  # On both lenders.
+    user.run(
+        sys.executable, "-c", ARRAY.format("numbers", ", data=numpy.arange(3 << 20), replicas=1")
+    )  # On both lenders.
 
     keys = [machine.run("weft", "chain", "key").strip() for machine in members]
     assert "with this machine's log at position" in ada.run("weft", "chain", "found", "chain.json", *keys)
@@ -184,7 +186,7 @@ def test_wrong_founding_is_refused(tmp_path):
         ({"PATH": str(tmp_path)}, (), "reports version '1.0.1'"),
         ({"WEFT_DATA_DIR": str(tmp_path / "e")}, (), "this machine is not a member"),
         ({"WEFT_CHAIN": str(tmp_path / "cut")}, (), "is not a chain file"),
-        ({"WEFT_JOURNAL": "nats://db?sync=unchecked"}, (), "unset WEFT_JOURNAL"),
+        ({"WEFT_JOURNAL": "nats://db?monitor=none"}, (), "unset WEFT_JOURNAL"),
         ({"WEFT_ACK": "available"}, (), "unset WEFT_ACK"),
         ({}, ("--begin-log",), "its journal is only a cache"),
     ):

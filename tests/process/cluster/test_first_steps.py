@@ -118,7 +118,7 @@ def test_put_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
 def test_two_starts_at_once_both_succeed(tmp_path: Path) -> None:
     with machines(tmp_path, "ada") as (ada,), ThreadPoolExecutor() as threads:
         said = list(threads.map(lambda _: ada.run("weft", "up", "--lend", "64MiB"), range(2)))
-        assert "weft up --join" in said[0]
+        assert "`weft join` prints" in said[0]
         assert said[0] == said[1] == ada.run("weft", "up", "--lend", "64MiB")
 
 

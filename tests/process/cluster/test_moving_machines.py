@@ -142,7 +142,7 @@ def test_program_goes_on_while_machines_move(tmp_path: Path) -> None:
         set_port(third, is_open=True)
         wait_until(lambda: not troubles(ada))
 
-        assert "over ada, bob, cyd, is ready" in ada.type(["region", "create", "held", "12MiB"])
+        assert "over ada, bob, cyd, is ready" in ada.type(["region", "create", "held", "12MiB", "--replicas", "1"])
         with first.start(sys.executable, "-P", "-c", WRITER) as process:
             writer = Writer(process)
             assert writer.write() == "written"

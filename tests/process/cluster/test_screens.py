@@ -44,7 +44,7 @@ def test_top_shows_a_job_of_two_processes_as_one_row(pool, top):
     job = pool.run_module("weft.cli", "run", "--library", "--local", "32MiB", "--", *program)
     job.line_with("again whole", 2 * DEADLINE_S)
     wait_until(lambda: len(pool.cluster.regions()) > 1, deadline_s=DEADLINE_S)
-    row = re.compile(r"sh -c .*… +32\.0 MiB +[\d.]+ MiB +[\d.]+ \w+ +[\d.]+ MiB +[1-9]\d*%")
+    row = re.compile(r"sh +32\.0 MiB +[\d.]+ MiB +[\d.]+ \w+ +[\d.]+ MiB +[1-9]\d*%")
     wait_until(lambda: any(map(row.fullmatch, map(str.rstrip, top.lines))), deadline_s=DEADLINE_S)
     assert [line.split()[0] for line in top.lines if line.startswith(("sh ", "run/"))] == ["sh"]
     job.end()

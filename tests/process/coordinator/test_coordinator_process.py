@@ -105,11 +105,11 @@ def test_public_bind_requires_secret_and_checks_tokens(start: Any, tmp_path: Pat
     refused = attempt("--host", "0.0.0.0", "--port", "0", "--data-dir", str(tmp_path))
     assert refused.returncode == 2
     assert "WEFT_SECRET" in refused.stderr
-    process = start("--host", "0.0.0.0", WEFT_TOKENS="letmein")
+    process = start("--host", "0.0.0.0", WEFT_TOKENS="let-me-in-at-once")
     local = process.url.replace("0.0.0.0", "127.0.0.1")
     assert httpx.get(f"{local}/health", trust_env=False).status_code == 200
     assert httpx.get(f"{local}/metrics", trust_env=False).status_code == 401
-    token = {"authorization": "Bearer letmein"}
+    token = {"authorization": "Bearer let-me-in-at-once"}
     assert httpx.get(f"{local}/cluster", headers=token, trust_env=False).status_code == 404
 
 

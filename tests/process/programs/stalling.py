@@ -35,6 +35,8 @@ HTTP_STALLS = (
     head("GET /health", *["x:"] * 15_000),
     head("GET /openapi.json", "") * 60,
     head("GET /health", "") * 2_000,
+    head("POST /nowhere?" + "x" * 60_000, "content-length: 190000", "") + bytes(190_000),
+    head("GET /openapi.json", "connection: close", ""),
     head("GET /nodes?at_least=999999", "x: " + "x" * 60_000, ""),
 )
 

@@ -23,6 +23,7 @@ from weft.availability.server.key import open_key
 from weft.availability.server.service import Witness
 from weft.config import WitnessSettings, join_address, own_names, read_witness_settings
 from weft.model.errors import Misconfigured, WeftError
+from weft.model.escaping import printable
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.private_process import create_only_private_files
 from weft.runtime.system_clock import SystemClock, SystemRandom
@@ -52,7 +53,7 @@ def main(arguments: list[str] | None = None) -> int:
         ):
             runner.run(_serve(flags.kind, settings, listener, log))
     except WeftError as error:
-        sys.stderr.write(f"weft witness {flags.kind}: {error}\n")
+        sys.stderr.write(f"weft witness {flags.kind}: {printable(str(error))}\n")
         return 2 if isinstance(error, Misconfigured) else 1
     return 0
 

@@ -27,7 +27,7 @@ from weft.client import connect as connect_to
 from weft.config.addresses import check_host
 from weft.config.chain import is_member
 from weft.config.machine import parse_node_name
-from weft.config.used_journals import last_used_shared_journal
+from weft.config.used_journals import has_used_journal, last_used_shared_journal
 from weft.dataplane.encryption import requires_encryption
 from weft.dataplane.network_interfaces import link_local_addresses
 from weft.model.errors import Failed, Misconfigured, Unauthorized, WeftError
@@ -233,7 +233,7 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
         if _has_another_cluster(directory, before, invited):
             aside = earlier_cluster.set_aside(directory)
     had_secret = (directory / config.SECRET_FILE).exists()
-    encryption = directory / config.ENCRYPTION_FILE
+    encryption, had_log = directory / config.ENCRYPTION_FILE, has_used_journal(directory)
     encryption_before = encryption.read_bytes() if encryption.exists() else None
     try:
         if invited is not None and not config.is_secret_given(os.environ):
@@ -252,8 +252,10 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
             config.store_machine(directory, before)
             if encryption_before is not None:
                 config.replace_private_file(encryption, encryption_before)
-            elif not _has_used_secret(directory):
+            elif had_log or not _has_used_secret(directory):
                 encryption.unlink(missing_ok=True)
+            elif flags.no_encryption and (secret := config.find_secret(os.environ, directory)) is not None:
+                config.store_encryption(directory, secret, is_on=True)  # The new log must not look like an earlier one.
             if not had_secret and (invited is not None or not _has_used_secret(directory)):
                 (directory / config.SECRET_FILE).unlink(missing_ok=True)
         raise

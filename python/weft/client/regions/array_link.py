@@ -230,8 +230,8 @@ class ArrayLink:
         """The access with which to repeat an operation. Raises if that cannot succeed."""
         if (node := failure.facts.get("node")) is None or _errno_of(failure) in _LOCAL_ERRORS:
             raise failure
-        if isinstance(failure, GrantForged):
-            # It has proved that it has the coordinator's secret, so it can only be unable to read this kind of grant.
+        # A lender that is left out of a rotation refuses the signature instead, and is replaced like one that is down.
+        if isinstance(failure, GrantForged) and "malformed" in failure.message:
             message = f"{node} runs an older version of Weft than this program's {VERSION}; upgrade it there"
             raise NotSupported(message, node=node) from failure
         if isinstance(failure, FlushInterrupted):
@@ -240,7 +240,7 @@ class ArrayLink:
                 raise failure
             return access
         is_outdated = isinstance(failure, StaleGeneration | GrantExpired)
-        if not (is_outdated or failure.temporary or isinstance(failure, ExtentLost)):
+        if not (is_outdated or failure.temporary or isinstance(failure, ExtentLost | GrantForged)):
             raise failure
         index, region = int(failure.facts["extent"]), used.granted.region
         is_reading_sealed = region.sealed and not self._repairs

@@ -21,6 +21,7 @@ class DepartureWatch:
         self._beats, self._changes = beats, changes
         self._began: dict[NodeId, int] = {}
         self._partners: dict[NodeId, frozenset[NodeId]] = {}
+        self._stopping: set[NodeId] = set()
         self.departures = Departures(began=self._began, heard=beats.numbers)
 
     def note(self, view: View, changed: Iterable[NodeId]) -> None:
@@ -30,11 +31,16 @@ class DepartureWatch:
             if node is None or not is_leaving(node) or not node.reserved_bytes:
                 self._began.pop(node_id, None)
                 self._partners.pop(node_id, None)
-            elif node_id not in self._began:
+            # A node that was drained long ago begins anew when it stops.
+            elif node_id not in self._began or (node.lend_bytes == 0 and node_id not in self._stopping):
                 partners = {one.node_id for held in target_extents(view, node_id) for one in held.extent.replicas}
                 self._began[node_id], self._partners[node_id] = self._beats.count, frozenset(partners - {node_id})
                 for partner in sorted(self._partners[node_id]):
                     self._beats.answer(partner)
+            if node_id in self._began and node is not None and node.lend_bytes == 0:
+                self._stopping.add(node_id)
+            else:
+                self._stopping.discard(node_id)
 
     async def await_partners(self, node_id: NodeId) -> None:
         """Give the nodes that share extents with a leaving one a moment to answer."""

@@ -43,6 +43,11 @@ impl BufferBudget {
         })
     }
 
+    /// Whether answers have taken more than there is.
+    pub fn is_exceeded(&self) -> bool {
+        self.used_bytes.load(Ordering::Relaxed) > BUFFERED_BYTES_MAX
+    }
+
     /// How often there was no room so far.
     pub fn shortages(&self) -> u64 {
         self.shortages.load(Ordering::Relaxed)

@@ -401,7 +401,8 @@ impl EventLoop {
         let (turned_away, shortages) =
             (self.shared.turned_away.load(Ordering::Relaxed), self.shared.buffers.shortages());
         let lacks_connections = std::mem::replace(&mut self.turned_away_before, turned_away) != turned_away;
-        let lacks_buffers = std::mem::replace(&mut self.shortages_before, shortages) != shortages;
+        let lacks_buffers =
+            std::mem::replace(&mut self.shortages_before, shortages) != shortages || self.shared.buffers.is_exceeded();
         let mut stalled = Vec::new();
         for (token, connection) in &mut self.connections {
             let is_needed = lacks_connections || (lacks_buffers && connection.has_large_buffer());
