@@ -86,7 +86,11 @@ class CoordinatorEncryption:
             request = structs.replace(
                 request, headers={**request.headers, "authorization": _header_of(keyring.current)}
             )
-        return request, keyring.trusted if self._can_verify else ()
+        # A coordinator of this machine may have another data directory, and serve its own user without a token.
+        may_be_other = (
+            self._is_local and not self._is_own and config.is_loopback(urlsplit(request.at or self._url).hostname or "")
+        )
+        return request, keyring.trusted if self._can_verify and not may_be_other else ()
 
     def context(self, trusted: tuple[bytes, ...]) -> ssl.SSLContext:
         """That TLS. A client without the secret cannot verify the coordinator; it is only safe from eavesdroppers."""

@@ -87,6 +87,14 @@ def test_closed_socket_is_nobodys(family, host):
         assert not is_own_user(server, (host, 9)), "a listener is no client"
 
 
+def test_own_user_reaches_a_loopback_coordinator_of_another_directory(tmp_path, monkeypatch):
+    monkeypatch.setattr("weft.dataplane.encryption._encrypted", set())
+    monkeypatch.setenv("WEFT_DATA_DIR", str(tmp_path / "own"))
+    config.create_secret(tmp_path / "own")
+    with Coordinator(tmp_path / "other") as coordinator, weft.Client(coordinator.url) as client:
+        assert [client.list_regions().regions for _ in range(2)] == [[], []]
+
+
 def test_metrics_of_the_cloud_profile_need_a_token(tmp_path):
     with Coordinator(tmp_path, ORCHESTRATORD_CLOUD_PROFILE="true", LLORCH_API_TOKEN="t" * 40) as coordinator:
         assert coordinator.client.get("/metrics", headers={"accept": "text/plain"}).status_code == 401

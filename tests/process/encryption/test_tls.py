@@ -16,7 +16,7 @@ import pytest
 from click.testing import CliRunner
 
 import weft
-from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS
+from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, UNENCRYPTED
 from tests.process.recording_proxy import RecordingProxy
 from weft.cli.__main__ import weft as command
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
@@ -65,7 +65,7 @@ def proxied_cluster(nodes_with: dict[str, str], environment: dict[str, str] = OV
     secret = secrets.token_hex(32)
     with contextlib.ExitStack() as stack:
         crew = stack.enter_context(Crew({"WEFT_SECRET": secret, **environment, **nodes_with}, without=OWN_SETTINGS))
-        url = start_coordinator(crew)
+        url = start_coordinator(crew, UNENCRYPTED)
         nodes = [start_node(crew, name, url, 64 * MIB) for name in ("a", "b")]
         cluster = stack.enter_context(weft.connect(url, secret=secret, holder="tests"))
         proxies = [RecordingProxy(node.port) for node in nodes]
