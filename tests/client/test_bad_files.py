@@ -78,3 +78,8 @@ def test_repetitions_count_as_elements(monkeypatch: pytest.MonkeyPatch) -> None:
     root_of([(1, 2, 3)] * 3, Packer(node_of, allow_pickle=False))
     with pytest.raises(BadArgument, match="more than 12 elements"):
         root_of([(1, 2, 3)] * 3 + [None], Packer(node_of, allow_pickle=False))
+
+
+def test_empty_tensor_with_a_huge_axis_has_no_blocks(tmp_path: Path) -> None:
+    (tmp_path / "a").write_bytes(tensors([2**63 - 1, 0]))
+    load_without_pool(Location(str(tmp_path / "a")))

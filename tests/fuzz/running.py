@@ -46,13 +46,12 @@ def fuzz(parsers: Sequence[Parser], seed: int, goes_on: Callable[[int], bool]) -
         for content in parser.seeds:
             with suppress(*() if parser.accepts_seeds else (WeftError,)):
                 parser.parse(content)
-    signal.signal(signal.SIGPROF, _interrupt)
     random, findings, rounds = Random(seed), Findings(), 0
     while goes_on(rounds):
         rounds += 1
         for parser in parsers:
             content = mutated(parser.seeds, random)
-            outcome = _outcome(parser, content)
+            outcome = outcome_of(parser, content)
             if outcome not in ("accepted", "refused"):
                 failure, outcome = f"{parser.name}: {outcome}", "failed"
                 findings.failures[failure] = min(content, findings.failures.get(failure, content), key=len)
@@ -60,7 +59,9 @@ def fuzz(parsers: Sequence[Parser], seed: int, goes_on: Callable[[int], bool]) -
     return findings
 
 
-def _outcome(parser: Parser, content: bytes) -> str:
+def outcome_of(parser: Parser, content: bytes) -> str:
+    """`accepted`, `refused`, or a description of the failure."""
+    signal.signal(signal.SIGPROF, _interrupt)
     try:
         signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
         try:

@@ -24,7 +24,7 @@ from weft.runtime.bounded_files import read_regular
 _JOURNAL = "journal.sqlite"
 _ENCODED: Final = "weft-hex:"
 """Precedes a secret with spaces, quotes or line breaks, such as the two lines of `openssl rand -base64 64`."""
-_LINE_BREAK: Final = re.compile(r"\s*[\r\n]+\s*")
+_LINE_BREAK: Final = re.compile(r"[\r\n]")
 _COMMAND: Final = re.compile(r"(\S*[$#]\s+)?(sudo\s+)?\S*weft\s+(up|service install)\s")
 _MAIL: Final = re.compile(r"^<?(mailto:)?", re.IGNORECASE)
 _FLAG: Final = re.compile(r"(?<=\S)\s+--\w")
@@ -45,7 +45,7 @@ def clean_invitation(text: str) -> str:
     mailto:SECRET@HOST, <SECRET@HOST>.          a mail program took it for an address
     SECR⏎ET@HOST                                a narrow terminal or a mail broke the line
     """
-    text = _LINE_BREAK.sub("", clean(text))
+    text = "".join(map(str.strip, _LINE_BREAK.split(clean(text))))
     text = clean(text.rpartition("--join")[2].removeprefix("=")) if _COMMAND.match(text) else text
     secret, at, host = text.rpartition("@") if _FLAG.search(text) is None else _FLAG.split(text)[0].rpartition("@")
     if not at:

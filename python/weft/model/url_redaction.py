@@ -13,7 +13,11 @@ _SECRETS: Final = tuple(
         # A token in place of a user. Azure has the container there.
         r"((?<!abfs)(?<!abfss)://)[^\s/?]*@",
         # A query, without the punctuation that follows it in a message. Outside HTTP, `?` may be a wildcard.
-        r"(https?://[^\s?]*|://[^\s?]*(?=\?[^\s/]*=))\?\S*?(?=['\")\]>,:;]*(?:\s|$))",
+        # It is tried only at the beginning of a word and after a `?`, which keeps the time linear.
+        (
+            r"(?<![^\s?])((?=[^\s?]*?https?://)[^\s?]*+|(?=[^\s?]*?://)[^\s?]*+(?=\?[^\s/]*=))"
+            r"\?(?:\S*[^\s'\")\]>,:;])?"
+        ),
         # aiohttp turns a URL's user and password into a header, which its errors show.
         r"('Authorization': ')[^']+",
     )

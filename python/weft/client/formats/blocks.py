@@ -59,6 +59,8 @@ def block_shape(shape: Shape, count: int, unit: Shape | None = None) -> Shape:
 
 def block_indices(shape: Shape, block: Shape, inner_axes: Sequence[int] = ()) -> Iterator[Index]:
     """The index of each block, in C order, except that `inner_axes` vary fastest."""
+    if 0 in shape:
+        return  # `product` would list the starts on the other axes, which may be of any length.
     order = sorted(range(len(shape)), key=lambda axis: axis in inner_axes)
     for starts in product(*(range(0, shape[axis], block[axis]) for axis in order)):
         by_axis = sorted(zip(order, starts, strict=True))
