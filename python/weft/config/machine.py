@@ -89,7 +89,7 @@ def read_machine(directory: Path) -> MachineSettings | None:
 
 def _remedy(directory: Path) -> str:
     """How this machine returns to its cluster without the file. `weft up` alone would begin another cluster."""
-    if (directory / "journal.sqlite").exists():
+    if os.path.exists(directory / "journal.sqlite"):  # noqa: PTH110 - raises nothing, whatever the path.
         return "the cluster's coordinator was on this machine: remove the file, and run `weft up` again"
     return (
         "remove the file, and run `weft up --join` with the value that `weft join` prints on the coordinator's machine"
