@@ -8,6 +8,7 @@ import msgspec
 from tests.api_client import FakeLender, running_coordinator
 from tests.fuzz.running import Parser
 from weft.api.regions import RegionInfo
+from weft.availability.blob_parts import PartAssembler
 from weft.client.guest import firecracker_message
 from weft.client.transfers.uccl_descriptors import XferDesc, deserialize, serialize
 from weft.coordinator.committee.messages import Post
@@ -20,6 +21,7 @@ from weft.dataplane import object_messages
 from weft.dataplane.endpoint_metadata import Metadata
 from weft.journal import MemoryJournal
 from weft.journal.envelope import Kind, unwrap, wrap
+from weft.journal.snapshot_store import wrap_pieces
 from weft.model.batch import unseal
 from weft.receipts import Domain, SigningKey
 from weft.runtime.interfaces import Answer
@@ -55,10 +57,17 @@ async def _of_a_coordinator() -> list[Parser]:
         snapshot = describe(client.coordinator.writer.state)
     call = ApiCall(operation="show_region", reply=RegionInfo)
     last = max(batches, key=lambda one: len(one.body))
+    pieces = wrap_pieces(_PUBLISHER, bytes(16), Kind.PART, 1, last.body, last.digest, 100)
+    part = unwrap(pieces[0], {_PUBLISHER.public})
     return [
         Parser("response", lambda body: parse(call, Response(status=200, headers={}, body=body)), [region]),
         Parser("refusal", lambda body: str(refusal(Response(status=404, headers={}, body=body))), [missing]),
         Parser("events", lambda data: list(EventStream().feed(data)), [one + b"\n\n" for one in events.split(b"\n\n")]),
         Parser("batch", partial(unseal, position=last.batch.position), [last.body]),
+        Parser(
+            "part of a batch",
+            lambda payload: PartAssembler().add(msgspec.structs.replace(part, payload=payload)),
+            [part.payload],
+        ),
         Parser("snapshot", partial(parse_snapshot, position=snapshot.position), [snapshot_bytes(snapshot)]),
     ]

@@ -10,6 +10,8 @@ import socket
 import sys
 from typing import Any
 
+from weft.model.escaping import printable
+
 if __name__ == "__main__":
     gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
 
@@ -118,7 +120,7 @@ def node(coordinator: str | None, replace: bool, remembered: bool, caps_socket: 
             caps = stack.enter_context(contextlib.closing(LendingCaps(caps_socket))) if caps_socket else None
             has_lost_data = asyncio.run(_run(settings, servers, gpus, caps, is_remembered=remembered, replaces=replace))
     except WeftError as error:
-        click.echo(f"weft node: {error}", err=True)
+        _remark(str(error))
         sys.exit(1)
     if has_lost_data:
         sys.exit(DATA_LOST_STATUS)
@@ -220,7 +222,7 @@ def _announce(line: str) -> None:
 
 
 def _remark(line: str) -> None:
-    click.echo(f"weft node: {line}", err=True)
+    click.echo(f"weft node: {printable(line)}", err=True)
 
 
 if __name__ == "__main__":

@@ -124,7 +124,7 @@ def read_coordinator_settings(
     Creates the data directory and the secret if they are missing. Raises `Misconfigured`.
     """
     if journal is not None:
-        place = parse_journal(journal, "--journal")
+        place = parse_journal(text_of({"--journal": journal}, "--journal"), "--journal")
     else:
         place = parse_journal(text_of(env, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
     env_host, env_port = listen_address(env)

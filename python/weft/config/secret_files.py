@@ -8,6 +8,7 @@ from typing import Final
 
 from weft.config.reading import clean, trim
 from weft.model.errors import Misconfigured
+from weft.model.escaping import quote_word
 from weft.model.text_files import decode_text
 
 FILE_BYTES_MAX: Final = 4 << 20
@@ -30,7 +31,8 @@ def read_file(path: Path, name: str, *, is_private: bool) -> bytes:
             if not stat.S_ISREG(found.st_mode) or found.st_size > FILE_BYTES_MAX:
                 raise Misconfigured(f"{name}: {path} is not a secret or certificate file", variable=name)
             if is_private and _is_exposed(found, os.fstatvfs(file.fileno())):
-                raise Misconfigured(f"{name}: others can read {path}; run: chmod 600 {path}{_NO_MODES}", variable=name)
+                remedy = f"chmod 600 {quote_word(path)}{_NO_MODES}"
+                raise Misconfigured(f"{name}: others can read {path}; run: {remedy}", variable=name)
             return file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         advice = "; give this process's user read permission" if error.errno == errno.EACCES else ""

@@ -12,6 +12,8 @@ from weft.model.errors import JournalFailed, Misconfigured
 from weft.model.journal_address import JournalPlace
 from weft.model.url_redaction import redact
 
+_NOT_SETTINGS = (ValueError, KeyError, TypeError, AttributeError, RecursionError)
+
 
 async def check_sync(place: JournalPlace) -> None:
     """Check the servers that are up. Raises `Misconfigured`, or `JournalFailed` if none is."""
@@ -30,7 +32,7 @@ async def _check_server(http: httpx.AsyncClient, monitor: str, place: JournalPla
     try:
         shown = (await http.get(f"{monitor}/varz")).json()
         always = shown["jetstream"]["config"].get("sync_always", False)
-    except (httpx.HTTPError, httpx.InvalidURL, ValueError, KeyError, TypeError, AttributeError) as error:
+    except (httpx.HTTPError, httpx.InvalidURL, *_NOT_SETTINGS) as error:
         reason = str(error) or type(error).__name__
         raise JournalFailed(
             redact(f"cannot read JetStream's settings at {monitor}/varz: {reason}"), path=place.shown

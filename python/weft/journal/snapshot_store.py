@@ -27,6 +27,7 @@ import msgspec
 from weft.core.snapshot import Snapshot, parse_snapshot, snapshot_bytes
 from weft.journal.envelope import Envelope, Kind, unwrap, wrap
 from weft.model.constants import KIB
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import NO_DIGEST, Digest, canonical_bytes
 from weft.model.errors import BlobForeign, SnapshotDamaged, SnapshotFailed
 from weft.model.ids import ClusterId, Position
@@ -59,7 +60,7 @@ def read_piece(envelope: Envelope) -> Piece | None:
     """The piece in an envelope; None if it cannot be read."""
     try:
         return _decoder.decode(envelope.payload)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except UNDECODABLE:
         return None
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 import uvicorn
 
 from weft.config import join_address
+from weft.config.addresses import check_host
 from weft.model.constants import DRAIN_MS_MAX, KIB
 from weft.model.errors import Misconfigured
 from weft.serve.asgi import ASGIApp
@@ -35,6 +36,7 @@ def bind(
     host: str, port: int, *, host_variable: str = "COORDINATOR_HOST", port_variable: str = "COORDINATOR_PORT"
 ) -> socket.socket:
     """Bind a socket, without listening yet. Raises `Misconfigured` with advice if the address is not available."""
+    check_host(host, host_variable)
     address = join_address(host, port)
     try:
         family, kind, protocol, _, where = socket.getaddrinfo(

@@ -14,6 +14,7 @@ from weft.api.fields import Count
 from weft.api.witness import LAYER_LIST_MAX, BlobKept, BlobList
 from weft.availability.layer import Commitment, commit_to
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
+from weft.model.decoding import UNDECODABLE
 from weft.model.errors import (
     BlobDamaged,
     BlobMissing,
@@ -124,7 +125,7 @@ class BlobServer:
     def _decode(self, answer: Answer, kind: type[T], what: str) -> T:
         try:
             return msgspec.json.decode(answer.body, type=kind)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except UNDECODABLE as error:
             raise self._failed(f"responded {what} in an unknown format") from error
 
     def _refusal(self, answer: Answer) -> LayerFailed:
@@ -156,7 +157,7 @@ def _sentence(body: bytes) -> str:
     """The message of an error answer, if it has one."""
     try:
         message = msgspec.json.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except UNDECODABLE:
         return ""
     text = message.get("error") if isinstance(message, dict) else None
     return f": {text[:256]}" if isinstance(text, str) else ""

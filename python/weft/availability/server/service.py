@@ -20,6 +20,7 @@ from weft.availability.server.blob_log import NewBlob
 from weft.availability.server.blob_store import BlobStore
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
 from weft.model.constants import COUNT_MAX
+from weft.model.decoding import decode_count
 from weft.model.digest_encoding import sha3_hex
 from weft.model.errors import InvalidField, Unavailable
 from weft.model.ids import RequestId
@@ -156,6 +157,6 @@ def _commitment(call: Call) -> str:
 
 def _height(call: Call, height: int) -> int:
     text = (call.header(HEIGHT_HEADER) or b"0").decode("latin-1")
-    if not text.isascii() or not text.isdigit() or int(text) > min(COUNT_MAX, height + HEIGHT_LEAP_MAX):
+    if (given := decode_count(text, min(COUNT_MAX, height + HEIGHT_LEAP_MAX))) is None:
         raise InvalidField("Weft-Height must be an integer not far above the last stored height", field="Weft-Height")
-    return int(text)
+    return given

@@ -19,6 +19,7 @@ from weft.config.used_journals import last_used_shared_journal
 from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address
 from weft.keys.machine_key import public_machine_key
 from weft.model.errors import Misconfigured, NodeBanned, NotFound, Unauthorized, WeftError
+from weft.model.escaping import quote_word
 from weft.model.url_redaction import redact
 
 _LOOK_S = 1.0
@@ -160,7 +161,7 @@ def invitation_lines(directory: Path, settings: config.MachineSettings) -> list[
     return [
         "On each other machine:",
         "",
-        f"  weft up --join {config.write_invitation_to(secret.decode(), url)}",
+        f"  weft up --join {quote_word(config.write_invitation_to(secret.decode(), url))}",
         "",
         *([_OTHER_NETWORKS.format(", ".join(others))] if others else []),
         "That command contains the cluster's secret, which gives access to all its memory and data. Keep it private.",

@@ -7,6 +7,7 @@ import msgspec
 
 from weft.availability.layers.celestia.node_errors import CallFailed, Meaning, failure_by_status, failure_of
 from weft.model.constants import MIB
+from weft.model.decoding import UNDECODABLE
 from weft.model.errors import Disconnected, TimedOut, Unreachable
 from weft.runtime.interfaces import Http
 
@@ -69,7 +70,7 @@ class Rpc:
     def _decode(self, method: str, body: bytes) -> Any:
         try:
             return msgspec.json.decode(body)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except UNDECODABLE as error:
             raise CallFailed(Meaning.UNKNOWN, f"{method}: {self._url} returned invalid JSON") from error
 
 
