@@ -17,8 +17,9 @@ from tests.availability.lab import Lab
 from tests.markers import settings_of
 from tests.net_plugins import net_plugin, strict_libraries  # noqa: F401 - fixtures.
 from tests.short_suite import is_short, may_have_short_tests
+from weft import _native
 from weft.cli.demo.cluster import OWN_SETTINGS
-from weft.dataplane import gpu_memory
+from weft.dataplane import encryption, gpu_memory
 
 # With these, programs print colours into pipes, none on terminals, or lines of another width.
 OUTPUT_SETTINGS = ("COLUMNS", "FORCE_COLOR", "LINES", "NO_COLOR", "TTY_COMPATIBLE")
@@ -80,6 +81,19 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(pyfuncitem.obj).parameters}
     lab.run(pyfuncitem.obj(**arguments))
     return True
+
+
+@pytest.fixture(autouse=True)
+def forget_encryption() -> Iterator[None]:
+    """A process remembers which secrets are those of encrypted clusters, and tests use the same secrets again."""
+    secrets, require = set(), _native.require_encryption
+    with pytest.MonkeyPatch.context() as patches:
+        patches.setattr(
+            _native, "require_encryption", lambda secret, is_on: (secrets.add(secret), require(secret, is_on))
+        )
+        yield
+    for secret in (*secrets, None):
+        encryption.require_encryption(secret, is_required=False)
 
 
 @pytest.fixture(scope="session")

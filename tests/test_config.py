@@ -107,7 +107,8 @@ def read_settings(directory: Path, env: dict[str, str], **flags: Any) -> Any:
 
 def test_coordinator_needs_no_settings(tmp_path: Path) -> None:
     settings = read_settings(tmp_path / "new", {})
-    assert (settings.host, settings.port, settings.journal.kind, settings.tokens) == ("127.0.0.1", 8080, "sqlite", ())
+    assert (settings.host, settings.port, settings.journal.kind) == ("127.0.0.1", 8080, "sqlite")
+    assert settings.trusts_own_user
     assert find_secret({"WEFT_DATA_DIR": str(tmp_path / "new")}) == settings.secret
 
 
@@ -233,7 +234,7 @@ def test_public_cloud_address_requires_long_token(tmp_path: Path) -> None:
 
 
 def test_cloud_profile_on_loopback_needs_no_token(tmp_path: Path) -> None:
-    assert settings_with(tmp_path, ORCHESTRATORD_CLOUD_PROFILE="true").tokens == ()
+    assert settings_with(tmp_path, ORCHESTRATORD_CLOUD_PROFILE="true").trusts_own_user
 
 
 def test_configured_token_is_required_on_loopback(tmp_path: Path) -> None:

@@ -14,7 +14,8 @@ from weft.model.errors import BadArgument, Misconfigured
 
 @pytest.mark.parametrize("variable", ["WEFT_TOKENS", "LLORCH_API_TOKEN"])
 def test_token_is_required_on_loopback_once_it_is_set(tmp_path: Path, variable: str) -> None:
-    assert config.read_coordinator_settings({}, data_dir=str(tmp_path)).tokens == ()
+    assert config.read_coordinator_settings({}, data_dir=str(tmp_path)).trusts_own_user
+    assert not config.read_coordinator_settings({variable: "abc"}, data_dir=str(tmp_path)).trusts_own_user
     assert "abc" in config.read_coordinator_settings({variable: "abc"}, data_dir=str(tmp_path)).tokens
 
 

@@ -109,7 +109,7 @@ async def test_too_large_handoff_file_is_skipped_and_logged(local: LocalCluster,
     await wait_for_node(local, lambda node: ready(node) == ["r02"])
     await until(lambda: any(str(large) in remark for remark in node.remarks))
     (remark,) = [remark for remark in node.remarks if str(large) in remark]
-    assert f"exceeds {FILE_BYTES_MAX} bytes" in remark
+    assert "exceeds the limit of 64.0 KiB" in remark
     assert len((await asyncio.wait_for(nodes(local), DEADLINE_S))["a"].pool_status) == 1
 
 

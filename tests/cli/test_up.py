@@ -332,6 +332,7 @@ def test_coordinator_does_not_return_to_the_log_from_before_its_shared_journal(t
             return joining.has_own_log(tmp_path)
 
     monkeypatch.delenv("WEFT_JOURNAL", raising=False)
+    config.create_secret(tmp_path)
     start()
     for time_s, name in enumerate(["journal.sqlite", "journal.sqlite.tail", tail]):
         (tmp_path / name).touch()

@@ -220,10 +220,9 @@ def test_loopback_exemption_covers_only_this_machine() -> None:
 
 
 @pytest.mark.coordinator(home=False, tokens=("right",))
-async def test_cloud_requires_token_except_for_health_and_metrics(client: ApiClient) -> None:
+async def test_cloud_requires_token_except_for_health(client: ApiClient) -> None:
     assert (await client("GET", "/health")).status_code == 200
-    assert (await client("GET", "/metrics", accept="text/plain")).status_code == 200
-    for path in ("/v2/nodes", "/cluster", "/nodes"):
+    for path in ("/v2/nodes", "/cluster", "/nodes", "/metrics"):
         answer = await client("GET", path, x_correlation_id="wish-9")
         assert answer.status_code == 401
         assert answer.headers["x-correlation-id"] == "wish-9"

@@ -21,7 +21,7 @@ async def troubles(client: ApiClient) -> dict[str, str]:
 
 
 async def lenders_of_new_region(client: ApiClient, name: str) -> set[str]:
-    region = await client.ok("POST", "/regions", {"name": name, "size_bytes": 4 * STRIPE_BYTES})
+    region = await client.ok("POST", "/regions", {"name": name, "size_bytes": 4 * STRIPE_BYTES, "replicas": 1})
     return {
         replica["node_id"]
         for band in region["layout"]["bands"]

@@ -79,7 +79,9 @@ def test_page_follows_cluster(page: BrowserPage) -> None:
             for reads in (0, 5_000):
                 for node in nodes:
                     send_heartbeat(http, str(node["node_id"]), reads)
-            assert http.post("/regions", json={"name": "scratch", "size_bytes": 1 << 30}).status_code == 201
+            assert (
+                http.post("/regions", json={"name": "scratch", "size_bytes": 1 << 30, "replicas": 1}).status_code == 201
+            )
             page.wait_for(f"{ROWS} === 3")
             page.wait_for("document.querySelectorAll('#region-rows tr').length === 1")
             assert page.evaluate("document.getElementById('name').textContent") == MARKUP

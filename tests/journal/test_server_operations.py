@@ -96,7 +96,7 @@ async def test_postgres_verifies_the_certificate(tmp_path: Path) -> None:
 async def test_nats_verifies_the_certificate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     certificate, key = make_certificate(tmp_path)
     with NatsServer(tmp_path, settings=[f'tls {{ cert_file: "{certificate}", key_file: "{key}" }}']) as server:
-        place = parse_journal(f"tls://127.0.0.1:{server.port}/secure", "WEFT_JOURNAL")
+        place = parse_journal(f"tls://127.0.0.1:{server.port}/secure?monitor=none", "WEFT_JOURNAL")
         with pytest.raises(Misconfigured, match=r"not trusted.*CERTIFICATE_VERIFY_FAILED"):
             await open_shared_journal(place)
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
@@ -106,7 +106,9 @@ async def test_nats_verifies_the_certificate(tmp_path: Path, monkeypatch: pytest
 
 async def test_nats_without_tls_is_refused_if_the_url_asks_for_it(nats_server: NatsServer) -> None:
     with pytest.raises(Misconfigured, match="does not require TLS"):
-        await open_shared_journal(parse_journal(f"tls://127.0.0.1:{nats_server.port}/secure", "WEFT_JOURNAL"))
+        await open_shared_journal(
+            parse_journal(f"tls://127.0.0.1:{nats_server.port}/secure?monitor=none", "WEFT_JOURNAL")
+        )
 
 
 async def test_nats_stream_is_created_once_the_cluster_has_formed(

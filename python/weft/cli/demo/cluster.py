@@ -93,7 +93,7 @@ def start_coordinator(crew: Crew, settings: Mapping[str, str] = MappingProxyType
         *("-m", "weft.coordinator", "--host", host, "--port", "0", "--data-dir", str(crew.folder)),
         environment=settings,
     )
-    line = child.line_with("http://", _START_S)
+    line = child.line_with("listening on http://", _START_S)
     match = re.search(r"http://\S+:\d+", line)
     if match is None:
         raise CommandFailed(f"the coordinator did not print its address: {line}")
