@@ -171,6 +171,7 @@ impl CoordinatorHttp {
     }
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
 fn config_with(roots: RootCerts) -> Config {
     let tls = TlsConfig::builder()
         .provider(TlsProvider::Rustls)

@@ -497,7 +497,7 @@ unsafe fn begin(
         .iter()
         .zip(data)
         .zip(sizes)
-        .zip(items.chunks_exact(ITEM_BYTES))
+        .zip(items.as_chunks::<ITEM_BYTES>().0)
         .map(|(((mr, data), size), item)| {
             let item = Item::decode(item).map_err(|cause| Failure::argument(cause.to_string()))?;
             conn.part(*mr, *data as u64, *size, &item)

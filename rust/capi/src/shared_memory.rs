@@ -45,7 +45,7 @@ fn answer(items: &Items, request: &[u8]) -> Result<Vec<u8>, Refusal> {
         return Err(Refusal::new(Code::BadFrame, format!("a request for items allows at most {RANGES_MAX} ranges")));
     }
     let (items, mut answer) = (items.lock_unpoisoned(), Vec::new());
-    for range in numbers.chunks_exact(2) {
+    for range in numbers.as_chunks::<2>().0 {
         let (address, size) = (u64::from_le_bytes(range[0]), u64::from_le_bytes(range[1]));
         let has = |(bytes, whole): &&(u64, Item)| {
             address.checked_sub(whole.address).and_then(|at| at.checked_add(size)).is_some_and(|end| end <= *bytes)

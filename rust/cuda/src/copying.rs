@@ -33,7 +33,7 @@ const UNIT: usize = 16;
 /// A copy in progress. Its buffer stays taken until it is done.
 pub struct Copying {
     staged: Option<Arc<Staged>>,
-    events: SmallVec<[Event; 1]>,
+    events: SmallVec<Event, 1>,
     has_counter: bool,
 }
 
@@ -67,7 +67,7 @@ impl Staged {
 
     fn copy(self: &Arc<Self>, spans: &[Span], way: Way) -> Result<Copying, CudaError> {
         let mut copying = Copying { staged: Some(Arc::clone(self)), events: SmallVec::new(), has_counter: false };
-        let mut groups: SmallVec<[(&'static Device, Vec<Part>); 1]> = SmallVec::new();
+        let mut groups: SmallVec<(&'static Device, Vec<Part>), 1> = SmallVec::new();
         let mut at = 0;
         for span in spans {
             let place = self.room().part(at, span.len()).expect("a request fits one buffer");

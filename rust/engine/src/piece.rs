@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use weft_cuda::Staged;
 use weft_sys::memory::{Span, Spans};
 use weft_transport::{Payload, Submission};
@@ -55,7 +55,7 @@ pub struct StagedPiece {
 }
 
 /// The pieces of a transfer. A single piece, as in small transfers, needs no allocation.
-pub type Pieces = SmallVec<[Piece; 1]>;
+pub type Pieces = SmallVec<Piece, 1>;
 
 impl Piece {
     /// The request with number `id`, for a lane on which the advert has `handle`.
@@ -82,9 +82,9 @@ impl Inquiry {
     /// Checks whether an advert is still valid, by reading its first byte.
     pub fn of(advert: &Arc<Advert>) -> Self {
         let mut room = vec![0u8].into_boxed_slice();
-        let spans = smallvec![Span::of(&mut room)];
+        let spans = SmallVec::from([Span::of(&mut room)]);
         let piece = Piece { advert: Arc::clone(advert), offset: 0, ranges: Arc::default(), spans, length: 1 };
-        Self { pieces: smallvec![piece], _room: room }
+        Self { pieces: SmallVec::from([piece]), _room: room }
     }
 }
 
@@ -116,7 +116,7 @@ pub fn inquire(direction: Direction, pieces: &[Piece]) -> Result<Option<Inquiry>
     }
     let mut room = vec![0u8; ends.len() * 2].into_boxed_slice();
     let mut pieces = Pieces::with_capacity(ends.len());
-    for ((advert, first, last), bytes) in ends.into_iter().zip(room.chunks_exact_mut(2)) {
+    for ((advert, first, last), bytes) in ends.into_iter().zip(room.as_chunks_mut::<2>().0) {
         if Grant::claimed_rights(&advert.grant).is_some_and(|rights| !rights.can_write()) {
             let detail =
                 "its grant has no write permission, regardless of the advert; ask its owner for a writable one";
@@ -125,7 +125,7 @@ pub fn inquire(direction: Direction, pieces: &[Piece]) -> Result<Option<Inquiry>
         let ranges: Arc<[Range]> =
             if first == last { Arc::default() } else { [first, last].map(|offset| Range { offset, length: 1 }).into() };
         let length = ranges.len().max(1);
-        let spans = smallvec![Span::of(&mut bytes[..length])];
+        let spans = SmallVec::from([Span::of(&mut bytes[..length])]);
         pieces.push(Piece { advert: Arc::clone(advert), offset: first, ranges, spans, length: length as u64 });
     }
     Ok(Some(Inquiry { pieces, _room: room }))
@@ -140,13 +140,13 @@ pub fn cut(parts: &[Part], piece_bytes_max: u64) -> Pieces {
     if let [part] = parts
         && part.span.len() as u64 <= piece_bytes_max
     {
-        return smallvec![Piece {
+        return SmallVec::from([Piece {
             advert: Arc::clone(&part.advert),
             offset: part.offset,
             ranges: Arc::default(),
-            spans: smallvec![part.span],
+            spans: SmallVec::from([part.span]),
             length: part.span.len() as u64,
-        }];
+        }]);
     }
     let mut pieces = Pieces::new();
     let mut open: Option<Unfinished> = None;

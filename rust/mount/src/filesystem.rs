@@ -7,9 +7,10 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use fuser::{
-    BsdFileFlags, Errno, FallocateFlags, FileAttr, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, Mode, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
+    TimeOrNow, WriteFlags,
 };
 use weft_sys::lock::MutexExt;
 
@@ -21,8 +22,8 @@ const REQUEST_BYTES_MAX: u32 = 1 << 20;
 /// Most requests for which no program waits by itself, such as those of a loop device. Reads wait behind further writes.
 const REQUESTS_MAX: u16 = 512;
 
-fn created(kind: u32, mode: u32, owner: Owner) -> Created {
-    Created { mode: kind | mode & 0o7777, user: owner.uid, group: owner.gid }
+fn created(kind: u32, mode: Mode, owner: Owner) -> Created {
+    Created { mode: kind | u32::from(mode.bits()), user: owner.uid, group: owner.gid }
 }
 
 fn time(time: TimeOrNow) -> SystemTime {
@@ -89,29 +90,19 @@ impl Filesystem for Shown {
         &self,
         _request: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        user: Option<u32>,
-        group: Option<u32>,
-        size: Option<u64>,
-        accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        wanted: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let changes = Changes {
-            permissions: mode.map(|mode| mode & 0o7777),
-            user,
-            group,
-            accessed_at: accessed.map(time),
-            modified_at: modified.map(time),
+            permissions: wanted.mode.map(|mode| mode.bits().into()),
+            user: wanted.uid,
+            group: wanted.gid,
+            accessed_at: wanted.atime.map(time),
+            modified_at: wanted.mtime.map(time),
         };
-        let resized = size.map_or(Ok(()), |size| self.set_size(inode, handle, size));
+        let resized = wanted.size.map_or(Ok(()), |size| self.set_size(inode, handle, size));
         let changed = resized.and_then(|()| self.change(inode, changes)).and_then(|()| self.known(inode));
         answer!(reply, changed, attributes => reply.attr(&self.known_for, &attributes));
     }
@@ -121,9 +112,10 @@ impl Filesystem for Shown {
         _request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let made = self.make(parent, name, |path| self.tree.make_node(path, created(libc::S_IFDIR, mode, owner)));
@@ -135,16 +127,20 @@ impl Filesystem for Shown {
         _request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        kind: FileType,
+        mode: Mode,
+        _umask: Mode,
         _device: u32,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let created = created(mode & libc::S_IFMT, mode, owner);
-        let made = self.make(parent, name, |path| match mode & libc::S_IFMT {
-            libc::S_IFREG => self.tree.create(path, created, true).map(|file| file.close()),
-            libc::S_IFIFO | libc::S_IFSOCK => self.tree.make_node(path, created),
+        let made = self.make(parent, name, |path| match kind {
+            FileType::RegularFile => {
+                self.tree.create(path, created(libc::S_IFREG, mode, owner), true).map(|file| file.close())
+            }
+            FileType::NamedPipe => self.tree.make_node(path, created(libc::S_IFIFO, mode, owner)),
+            FileType::Socket => self.tree.make_node(path, created(libc::S_IFSOCK, mode, owner)),
             // A device belongs to one machine.
             _ => Err(io::Error::from_raw_os_error(libc::EPERM)),
         });
@@ -158,10 +154,13 @@ impl Filesystem for Shown {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let made = target.to_str().ok_or_else(|| io::Error::from_raw_os_error(libc::EILSEQ)).and_then(|target| {
-            self.make(parent, name, |path| self.tree.make_link(path, target, created(libc::S_IFLNK, 0o777, owner)))
+            self.make(parent, name, |path| {
+                self.tree.make_link(path, target, created(libc::S_IFLNK, Mode::from_bits_retain(0o777), owner))
+            })
         });
         answer!(reply, made, attributes => reply.entry(&self.known_for, &attributes, Generation(0)));
     }
@@ -216,11 +215,12 @@ impl Filesystem for Shown {
         _request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let opened = self.child(parent, name).and_then(|path| {
@@ -289,14 +289,14 @@ impl Filesystem for Shown {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        if mode & !FallocateFlags::FALLOC_FL_KEEP_SIZE.bits() != 0 {
+        if !FallocateFlags::FALLOC_FL_KEEP_SIZE.contains(mode) {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let grown = self.file(handle).and_then(|file| {
-            let is_longer = mode == 0 && file.entry()?.size < offset + length;
+            let is_longer = mode.is_empty() && file.entry()?.size < offset + length;
             if is_longer { file.set_size(offset + length) } else { Ok(()) }
         });
         answer!(reply, grown, _done => reply.ok());

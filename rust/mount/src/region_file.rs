@@ -57,7 +57,7 @@ impl RegionFile {
         let has_turn = |waiting| (waiting < WAITING_READS_MAX).then_some(waiting + 1);
         if size == 0 {
             done(Ok(&[]));
-        } else if self.waiting_reads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_turn).is_ok() {
+        } else if self.waiting_reads.try_update(Ordering::Relaxed, Ordering::Relaxed, has_turn).is_ok() {
             self.pages.read(offset, size, done);
             self.waiting_reads.fetch_sub(1, Ordering::Relaxed);
         } else {

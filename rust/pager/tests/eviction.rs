@@ -162,7 +162,8 @@ fn pages_in_a_pipe_keep_their_content_when_they_leave() {
         }
         let mut bytes = vec![0; SPLICED as usize * PAGE];
         reader.read_exact(&mut bytes).expect("it is all there");
-        let words = bytes.chunks_exact(PAGE).map(|page| u64::from_le_bytes(page[..8].try_into().expect("eight")));
+        let words =
+            bytes.as_chunks::<PAGE>().0.iter().map(|page| u64::from_le_bytes(page[..8].try_into().expect("eight")));
         assert_eq!(words.collect::<Vec<_>>(), (1..=SPLICED).collect::<Vec<_>>());
     });
 }

@@ -62,7 +62,7 @@ impl Pin {
 impl CallPins {
     /// Makes evictors respect these pins. Call it once.
     pub fn enlist(&'static self) {
-        let _ = FIRST.fetch_update(SeqCst, SeqCst, |first| {
+        let _ = FIRST.try_update(SeqCst, SeqCst, |first| {
             self.next.store(first, Relaxed);
             Some((&raw const *self).cast_mut())
         });

@@ -55,3 +55,6 @@ pub mod view;
 pub mod watched;
 mod write_errors;
 mod zero_pages;
+
+// It only selects the features of dependencies.
+use weft_features as _;

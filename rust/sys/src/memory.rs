@@ -115,7 +115,7 @@ const _: () = {
 };
 
 /// Some spans, in order. A single one, the usual case, needs no allocation.
-pub type Spans = SmallVec<[Span; 1]>;
+pub type Spans = SmallVec<Span, 1>;
 
 // SAFETY: a span is an address and a length. All access goes through the kernel or through byte copies whose callers
 // own the range for the time of the call (see the constructors).

@@ -30,8 +30,8 @@ impl Span {
     /// The pages must be readable.
     fn drop_zeros(self) {
         // SAFETY: the span is mapped and readable, and no thread writes to it.
-        let pages = unsafe { self.bytes() }.chunks_exact(PAGE_BYTES);
-        let (are_zero, mut offset): (Vec<_>, _) = (pages.map(|page| page == [0; PAGE_BYTES]).collect(), 0);
+        let (pages, _) = unsafe { self.bytes() }.as_chunks::<PAGE_BYTES>();
+        let (are_zero, mut offset): (Vec<_>, _) = (pages.iter().map(|page| *page == [0; PAGE_BYTES]).collect(), 0);
         for run in are_zero.chunk_by(bool::eq) {
             let part = self.part(offset, run.len() * PAGE_BYTES).expect("some of its pages");
             offset += part.len();

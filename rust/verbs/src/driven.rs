@@ -214,7 +214,7 @@ impl RdmaDriven {
             for going in &mut self.progress {
                 let payload = match &going.submission.payload {
                     Payload::Spans(spans) => spans.clone(),
-                    Payload::Owned(bytes) => Spans::from_elem(Span::of_const(bytes), 1),
+                    Payload::Owned(bytes) => Spans::from([Span::of_const(bytes)]),
                     Payload::Empty => Spans::new(),
                 };
                 let submission = &going.submission;

@@ -38,7 +38,9 @@ pub fn decode_ranges(bytes: &[u8], length: u64) -> Result<Vec<Range>, WireError>
         return Err(WireError::Payload("the range list is not a whole number of ranges"));
     }
     let ranges: Vec<Range> = bytes
-        .chunks_exact(RANGE_BYTES)
+        .as_chunks::<RANGE_BYTES>()
+        .0
+        .iter()
         .map(|pair| Range {
             offset: u64::from_le_bytes(pair[..8].try_into().expect("eight bytes")),
             length: u64::from_le_bytes(pair[8..].try_into().expect("eight bytes")),

@@ -15,7 +15,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use weft_cuda::{Copying, CudaError, Staged};
 use weft_sys::clock;
 
@@ -57,7 +57,7 @@ impl Core {
         self.gpu.buffers.push(Arc::clone(&buffer));
         let length = usize::try_from(entry.piece.length).expect("a piece fits one request");
         let room = buffer.room().part(0, length).expect("a piece fits one buffer");
-        let memory = std::mem::replace(&mut entry.piece.spans, smallvec![room]);
+        let memory = std::mem::replace(&mut entry.piece.spans, SmallVec::from([room]));
         if entry.direction == Direction::Write {
             let copying = buffer.gather(&memory)?;
             entry.staged = Some(Box::new(StagedPiece { buffer, memory }));

@@ -96,7 +96,7 @@ impl Budget {
     /// Takes room for `pages` if there is enough.
     pub fn try_take(&self, pages: u64) -> bool {
         let fits = |used: u64| (used + pages <= self.most()).then_some(used + pages);
-        let taken = self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, fits).is_ok();
+        let taken = self.used.try_update(Ordering::AcqRel, Ordering::Acquire, fits).is_ok();
         self.wake_evictor_if_short();
         taken
     }

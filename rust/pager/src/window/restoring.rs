@@ -66,7 +66,7 @@ impl Restorer {
         let start = self.plain.as_ptr().align_offset(PAGE);
         let plain = &mut self.plain[start..][..most * PAGE];
         let (mut count, mut are_changed) = (0, None);
-        for into in plain.chunks_exact_mut(PAGE) {
+        for into in plain.as_chunks_mut::<PAGE>().0 {
             let Some(copied) = target.tier()?.copy(first + count as u64, &mut self.compressed) else { break };
             if *are_changed.get_or_insert(copied.is_changed) != copied.is_changed {
                 break;

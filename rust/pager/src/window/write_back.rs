@@ -53,7 +53,7 @@ impl Outgoing {
         let len = self.plain.len().max(self.pages.len() * PAGE);
         self.plain.try_reserve_exact(len - self.plain.len()).map_err(io::Error::other)?;
         self.plain.resize(len, 0);
-        for ((_, bytes), into) in self.pages.iter().zip(self.plain.chunks_exact_mut(PAGE)) {
+        for ((_, bytes), into) in self.pages.iter().zip(self.plain.as_chunks_mut::<PAGE>().0) {
             decompress_own(&self.bytes[bytes.clone()], into);
         }
         let part = |index: usize, count: usize| Span::of_const(&self.plain[index * PAGE..][..count * PAGE]);

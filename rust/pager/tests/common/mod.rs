@@ -193,7 +193,7 @@ impl PageSink for Sink {
             let mut bytes = vec![0u8; span.len()];
             span.copy_to(&mut bytes);
             let mut pages = self.0.pages.lock().unwrap();
-            for (page, bytes) in (offset / PAGE as u64..).zip(bytes.chunks_exact(PAGE)) {
+            for (page, bytes) in (offset / PAGE as u64..).zip(bytes.as_chunks::<PAGE>().0) {
                 let is_even = Source(Arc::clone(&self.0)).home(page).as_ref() == "even";
                 if is_even && self.0.refuses_writes.load(Ordering::Relaxed) {
                     refused = true;

@@ -34,8 +34,7 @@ struct Trace {
 impl Trace {
     fn read(path: &str) -> Self {
         let bytes = fs::read(path).unwrap_or_else(|error| panic!("{path}: {error}"));
-        let touched: Vec<u64> =
-            bytes.chunks_exact(8).map(|page| u64::from_le_bytes(page.try_into().unwrap())).collect();
+        let touched: Vec<u64> = bytes.as_chunks::<8>().0.iter().map(|page| u64::from_le_bytes(*page)).collect();
         let mut sorted = touched.clone();
         sorted.sort_unstable();
         sorted.dedup();

@@ -100,7 +100,7 @@ impl Visit<'_> {
     /// is not the program's for SIGSYS, and not the one that counts if another was `held`. Returns `true`.
     fn abandon(&mut self, held: Option<c_int>, arrived: &Info) -> bool {
         let (call, done) = (self.thread.call.get(), self.thread.progress.get().done);
-        let deciding = held.or(Some(SIGSYS).filter(|_| arrived.signal == SIGSYS));
+        let deciding = held.or((arrived.signal == SIGSYS).then_some(SIGSYS));
         let action = deciding.map(|signal| self.thread.actions().get(signal));
         // A sleep that was stopped and continued is resumed by another call, which a handler cancels.
         let was_resumed = self.frame.context.get(REG_RAX) as i64 == libc::SYS_restart_syscall;

@@ -28,7 +28,7 @@ impl Latch {
 
     /// Returns whether it was closed. It may then be closed still, or again.
     pub fn wait(&self, timeout: &Timespec) -> bool {
-        let is_closed = self.0.fetch_update(SeqCst, SeqCst, |state| (state != OPEN).then_some(AWAITED)).is_ok();
+        let is_closed = self.0.try_update(SeqCst, SeqCst, |state| (state != OPEN).then_some(AWAITED)).is_ok();
         if is_closed {
             let _ = futex::wait(&self.0, Flags::empty(), AWAITED, Some(timeout));
         }

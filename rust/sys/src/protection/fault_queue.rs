@@ -235,7 +235,7 @@ impl Entry {
         };
         // The entry may have been given to another range since it was found.
         self.notify(|| {
-            self.overlaps(&(record.page..record.page + 1)) && self.newest.fetch_update(SeqCst, SeqCst, link).is_ok()
+            self.overlaps(&(record.page..record.page + 1)) && self.newest.try_update(SeqCst, SeqCst, link).is_ok()
         })
     }
 }
@@ -280,7 +280,7 @@ fn await_verdict(address: u64, write: bool) -> Verdict {
     let (page, thread) = (address & !(PAGE_BYTES as u64 - 1), rustix::thread::gettid().as_raw_pid().cast_unsigned());
     let record = Record { page, write, thread, state: AtomicU32::new(UNREAD), older: AtomicPtr::default() };
     if !open_entries().any(|entry| entry.overlaps(&(page..page + 1)) && entry.push(&record)) {
-        let may_be_late = LATE_FAULTS.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
+        let may_be_late = LATE_FAULTS.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
         return if may_be_late { Verdict::Retry } else { Verdict::Violation };
     }
     // Waits are counted instead of time, so that a suspended process does not run out of it.

@@ -122,9 +122,9 @@ pub fn footprint(size: u64) -> usize {
 /// A block's pages. They are free again when it is dropped.
 pub struct Block {
     pages: Arc<Mutex<Pages>>,
-    runs: SmallVec<[(usize, usize); 1]>,
+    runs: SmallVec<(usize, usize), 1>,
     /// Its bytes, in order.
-    pub spans: SmallVec<[Span; 1]>,
+    pub spans: SmallVec<Span, 1>,
     pub size: u64,
     /// Whether the kernel has yet to provide some of the pages.
     pub is_unbacked: bool,

@@ -31,7 +31,7 @@ pub struct Place {
     /// The oldest known epoch from which it has belonged there without interruption.
     pub since: u64,
     /// The other current lenders that it has belonged to, most recent first.
-    pub earlier_homes: SmallVec<[usize; EARLIER_HOMES_MAX]>,
+    pub earlier_homes: SmallVec<usize, EARLIER_HOMES_MAX>,
 }
 
 impl Placement {
@@ -93,7 +93,7 @@ impl Placement {
         let draw = |seed: &u64| {
             -(((XxHash3_64::oneshot_with_seed(*seed, &hash) >> 12) as f64 + 0.5) / (1u64 << 52) as f64).ln()
         };
-        let draws: SmallVec<[f64; 16]> = self.seeds.iter().map(draw).collect();
+        let draws: SmallVec<f64, 16> = self.seeds.iter().map(draw).collect();
         self.lists.iter().map(move |(epoch, weights)| {
             let scores = weights.iter().zip(&draws).map(|(weight, draw)| weight / draw).enumerate();
             let best = scores.filter(|(_, score)| *score > 0.0).max_by(|one, other| one.1.total_cmp(&other.1));

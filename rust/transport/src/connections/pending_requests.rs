@@ -45,7 +45,7 @@ pub enum Recipient {
 
 struct Outgoing {
     id: u64,
-    head: SmallVec<[u8; HEADER_BYTES]>,
+    head: SmallVec<u8, HEADER_BYTES>,
     spans: Spans,
     sent: usize,
     length: usize,
@@ -73,7 +73,7 @@ impl Waiting {
     /// Sets where the answer goes, once it is the oldest.
     pub fn receive_into(&mut self, into: &[Span]) {
         self.into.clear();
-        self.into.extend_from_slice(into);
+        self.into.extend_from_slice_copy(into);
         self.expected = spans_bytes(into);
     }
 }
@@ -144,13 +144,13 @@ impl PendingRequests {
         header.request = self.request_next;
         header.count = u32::try_from(ranges.len()).expect("the driver bounds the ranges");
         self.request_next += 1;
-        let mut head = SmallVec::from_buf(header.encode());
+        let mut head = SmallVec::from(header.encode());
         head.reserve(ranges.len() * RANGE_BYTES);
-        ranges.iter().for_each(|range| head.extend_from_slice(&range.encode()));
+        ranges.iter().for_each(|range| head.extend_from_slice_copy(&range.encode()));
         let mut spans = Spans::new();
         match payload {
             Payload::Empty => {}
-            Payload::Owned(bytes) => head.extend_from_slice(&bytes),
+            Payload::Owned(bytes) => head.extend_from_slice_copy(&bytes),
             Payload::Spans(given) => spans = given,
         }
         let length = head.len() + spans_bytes(&spans);
@@ -168,11 +168,11 @@ impl PendingRequests {
         let sent = send(&[Span::of_const(&head)]).unwrap_or(0);
         memory::prefetch(&[into]);
         if sent < HEADER_BYTES {
-            let head = SmallVec::from_buf(head);
+            let head = SmallVec::from(head);
             self.outgoing.push_back(Outgoing { id, head, spans: Spans::new(), sent, length: HEADER_BYTES });
         }
         let (request, expected) = (header.request, into.len());
-        let into = Spans::from_buf([into]);
+        let into = Spans::from([into]);
         self.waiting.push_back(Waiting { id, request, into, expected, orphan: false, recipient: Recipient::Driver });
         self.predicted = (request, whole_answer(request, expected).encode());
     }
@@ -400,7 +400,7 @@ mod tests {
         assert!(requests.is_predicted(&whole.encode()));
         assert_eq!(requests.end_predicted(), Finished { id: 3, outcome: Outcome::Done(whole, Vec::new()) });
         assert_eq!(requests.outstanding(), 0);
-        let (payload, into) = (Payload::Empty, Spans::from_buf([Span::of(&mut [0; 8])]));
+        let (payload, into) = (Payload::Empty, Spans::from([Span::of(&mut [0; 8])]));
         requests.enter(4, Header::new(Kind::Read, 0), &[], payload, into, Recipient::Driver);
         assert!(!requests.is_predicted(&whole.encode()), "an answer that comes twice is not the next one's");
         assert!(!PendingRequests::default().is_predicted(&[0; HEADER_BYTES]));

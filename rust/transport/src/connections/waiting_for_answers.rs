@@ -136,11 +136,8 @@ impl Lane for BlockingLane {
     fn post(&mut self, mut request: Request<'_>, deadline: Instant) -> Result<(), TransportError> {
         self.connection.check_open()?;
         check_outstanding(self.connection.outstanding())?;
-        let payload = if request.payload.is_empty() {
-            Payload::Empty
-        } else {
-            Payload::Spans(Spans::from_slice(request.payload))
-        };
+        let payload =
+            if request.payload.is_empty() { Payload::Empty } else { Payload::Spans(Spans::from(request.payload)) };
         self.connection.watch_link(&mut request.header, payload.len());
         self.posted += 1;
         let requests = &mut self.connection.requests;

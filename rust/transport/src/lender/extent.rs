@@ -360,7 +360,7 @@ impl Extent {
             return Err(Refusal::new(Code::TooLarge, format!("a copy is filled in parts of {FILL_BYTES_MAX} bytes")));
         }
         let span = self.part(range)?;
-        for (index, bytes) in content.chunks_exact(PAGE_BYTES).enumerate() {
+        for (index, bytes) in content.as_chunks::<PAGE_BYTES>().0.iter().enumerate() {
             let page = offset / PAGE_BYTES as u64 + index as u64;
             let target = span.part(index * PAGE_BYTES, PAGE_BYTES).expect("whole pages");
             let _in_place = self.lent_memory().map(LentMemory::storing);

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use weft_wire::Range;
 
 use crate::region::requests::Request;
@@ -14,7 +14,7 @@ const IN_FLIGHT_MAX: usize = 64;
 /// Requests that are sent in order.
 pub(crate) struct Batch {
     /// The homes that can carry them out, the preferred one first. Only reads have several.
-    pub homes: SmallVec<[usize; 2]>,
+    pub homes: SmallVec<usize, 2>,
     /// Batches of one lender with different ways may use different connections.
     pub way: usize,
     /// Whether it is given up if its lender is unresponsive.
@@ -22,8 +22,8 @@ pub(crate) struct Batch {
     /// It sends nothing while its lender has so many requests.
     pub in_flight_max: usize,
     /// The homes that have answered, and those that were passed over because they failed or were unresponsive.
-    pub answered_by: SmallVec<[usize; 2]>,
-    pub passed_over: SmallVec<[usize; 2]>,
+    pub answered_by: SmallVec<usize, 2>,
+    pub passed_over: SmallVec<usize, 2>,
     pub(super) entries: Vec<Entry>,
     /// The entries that are neither sent nor answered, ascending.
     pub(super) waiting: VecDeque<usize>,
@@ -47,8 +47,8 @@ impl Batch {
             way: 0,
             is_optional: false,
             in_flight_max: IN_FLIGHT_MAX,
-            answered_by: smallvec![],
-            passed_over: smallvec![],
+            answered_by: SmallVec::new(),
+            passed_over: SmallVec::new(),
             waiting: (0..entries.len()).collect(),
             entries,
             moves: 0,

@@ -91,7 +91,7 @@ pub(super) struct Link<R: LinkRequest> {
     /// Readahead that waits for room in the window.
     held: VecDeque<R>,
     /// The requests of each frame on the connection.
-    requests: BTreeMap<u64, SmallVec<[R; 1]>>,
+    requests: BTreeMap<u64, SmallVec<R, 1>>,
     next_request: u64,
     /// Since when it has had work and moved nothing.
     silent_since: Option<Instant>,

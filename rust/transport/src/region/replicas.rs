@@ -99,8 +99,8 @@ impl RegionRouter {
     }
 
     /// The replicas of an extent, from the one that is asked first.
-    pub fn replicas_in_turn(&self, extent: usize) -> SmallVec<[usize; 2]> {
-        let mut replicas = SmallVec::from_slice(self.homes_of(extent).replicas);
+    pub fn replicas_in_turn(&self, extent: usize) -> SmallVec<usize, 2> {
+        let mut replicas = SmallVec::from(self.homes_of(extent).replicas);
         replicas.rotate_left(self.first[extent].load(Ordering::Relaxed) as usize % self.readable[extent].max(1));
         replicas
     }

@@ -38,7 +38,7 @@ thread_local! {
 /// Calls `fork`, whose child will join the job.
 pub fn around(fork: impl FnOnce() -> libc::pid_t) -> libc::pid_t {
     let take_first = |used: u64| used.checked_add(1).map(|next| used | next);
-    let Ok(index) = USED.fetch_update(Ordering::Acquire, Ordering::Relaxed, take_first).map(u64::trailing_ones) else {
+    let Ok(index) = USED.try_update(Ordering::Acquire, Ordering::Relaxed, take_first).map(u64::trailing_ones) else {
         return fork();
     };
     let error = std::io::Error::last_os_error();

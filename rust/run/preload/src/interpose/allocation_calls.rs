@@ -77,7 +77,7 @@ fn or_no_memory(found: *mut c_void) -> *mut c_void {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn malloc(size: size_t) -> *mut c_void {
+unsafe extern "C" fn malloc(size: size_t) -> *mut c_void {
     allocate(
         || own_heap::allocate(1, size),
         // SAFETY: any size is valid.
@@ -97,7 +97,8 @@ extern "C" fn calloc(count: size_t, each: size_t) -> *mut c_void {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn realloc(at: *mut c_void, size: size_t) -> *mut c_void {
     if at.is_null() {
-        return malloc(size);
+        // SAFETY: any size is valid.
+        return unsafe { malloc(size) };
     }
     // SAFETY: the caller's promise, as for `free`.
     let moved = unsafe {

@@ -41,5 +41,5 @@ unsafe extern "C" fn ioctl(file: c_int, command: c_ulong, argument: *mut [u64; 2
 
 /// `None` for a range that the kernel refuses.
 fn pages_of([start, len]: [u64; 2]) -> Option<Range<u64>> {
-    Some(start..start.checked_add(len)?).filter(|_| len > 0 && (start | len).is_multiple_of(PAGE_BYTES as u64))
+    (len > 0 && (start | len).is_multiple_of(PAGE_BYTES as u64)).then_some(start..start.checked_add(len)?)
 }

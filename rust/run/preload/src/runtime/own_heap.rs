@@ -187,7 +187,7 @@ pub unsafe fn free(at: *mut u8) {
         // SAFETY: the caller's promise.
         return heap.with(|heap| unsafe { heap.c_free(at) });
     }
-    let _ = heap.returned.fetch_update(Ordering::Release, Ordering::Relaxed, |next| {
+    let _ = heap.returned.try_update(Ordering::Release, Ordering::Relaxed, |next| {
         // SAFETY: the caller's promise. The smallest allocation has room for an address, and is aligned for one.
         unsafe { at.cast::<*mut u8>().write(next) };
         Some(at)

@@ -100,7 +100,7 @@ impl Pager {
                 }
             }
         }
-        self.process(id).mappings = Some(mappings).filter(|_| !is_last);
+        self.process(id).mappings = (!is_last).then_some(mappings);
     }
 
     /// A request occupies the mailbox, which a silent agent may need, or a thread that it waits for. So none outwaits it.

@@ -242,7 +242,7 @@ fn decode(content: &[u8]) -> String {
         [0xfe, 0xff, ..] => u16::from_be_bytes,
         _ => return String::from_utf8_lossy(content).into_owned(),
     };
-    let units: Vec<u16> = content.chunks_exact(2).map(|pair| number([pair[0], pair[1]])).collect();
+    let units: Vec<u16> = content.as_chunks::<2>().0.iter().map(|pair| number([pair[0], pair[1]])).collect();
     String::from_utf16_lossy(&units)
 }
 
@@ -262,6 +262,7 @@ fn unusable(error: &Error) -> String {
 
 /// The ring provider, with the cipher suites that are fastest on this kind of machine; a 128-bit key is as strong as
 /// the curve.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
 pub(crate) fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![

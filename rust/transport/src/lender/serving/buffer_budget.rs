@@ -28,7 +28,7 @@ impl BufferBudget {
             return Some(Reservation::default());
         }
         let add = |used: usize| Some(used + bytes).filter(|used| *used <= BUFFERED_BYTES_MAX);
-        if self.used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if self.used_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
             self.shortages.fetch_add(1, Ordering::Relaxed);
             return None;
         }

@@ -9,7 +9,7 @@ use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use weft_sys::clock;
 use weft_sys::memory::{Span, Spans};
 use weft_sys::readiness::Interest;
@@ -558,7 +558,7 @@ impl Connection {
             }
             Answer::FromGpu { header, part, buffer, rest } => {
                 staged = Some((buffer, rest));
-                (header, Vec::new(), smallvec![part], None)
+                (header, Vec::new(), SmallVec::from([part]), None)
             }
             Answer::Later => unreachable!("returned above"),
             Answer::Refuse(refusal) | Answer::RefuseAndClose(refusal) => {
@@ -574,9 +574,9 @@ impl Connection {
             header.flags = header.flags.with(Flags::COMPRESSED);
             stream.send_records(HEADER_BYTES, watch);
         }
-        let mut head = SmallVec::from_buf(header.encode());
+        let mut head = SmallVec::from(header.encode());
         if !body.is_empty() {
-            head.extend_from_slice(&body);
+            head.extend_from_slice_copy(&body);
             self.reservation = shared.buffers.charge(body.len());
         }
         let length = head.len() + parts.iter().map(|part| part.len()).sum::<usize>();

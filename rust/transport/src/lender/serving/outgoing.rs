@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use weft_cuda::Staged;
 use weft_sys::memory::{Span, Spans};
 use weft_sys::socket;
@@ -20,7 +20,7 @@ const VERIFIED_BYTES_MAX: usize = 256 << 10;
 /// An answer being sent.
 pub struct Outgoing {
     /// The header, and the body of a small answer.
-    pub head: SmallVec<[u8; HEADER_BYTES]>,
+    pub head: SmallVec<u8, HEADER_BYTES>,
     /// The memory that follows.
     pub parts: Spans,
     /// Bytes sent so far, of `length`.
@@ -60,7 +60,7 @@ impl Outgoing {
         let Some((next, part)) = rest.next_part_begun()? else { return Ok(false) };
         *buffer = next;
         self.head.clear();
-        (self.parts, self.sent, self.length) = (smallvec![part], 0, part.len());
+        (self.parts, self.sent, self.length) = (SmallVec::from([part]), 0, part.len());
         Ok(true)
     }
 }

@@ -26,6 +26,6 @@ impl UnencryptedPeers {
     /// The answer to [`weft_wire::UNENCRYPTED_PEERS_TOPIC`].
     pub fn answer(&self) -> Vec<u8> {
         let names: BTreeSet<_> = self.0.lock_unpoisoned().iter().filter_map(Weak::upgrade).collect();
-        names.iter().take(NAMES_MAX).flat_map(|name| name.bytes().chain([b'\n'])).collect()
+        names.iter().take(NAMES_MAX).flat_map(|name| name.bytes().chain(*b"\n")).collect()
     }
 }
