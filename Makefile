@@ -58,9 +58,9 @@ $(BUILD)/CURDIR $(BUILD)/PROFILE: FORCE
 # A rule without a recipe: where .venv or its Python is gone, or somebody made .venv anew, the next one runs again.
 FORCE $(PYTHON) $(VENV)/pyvenv.cfg:
 
-$(BUILD)/venv: constraints.txt $(BUILD)/CURDIR $(PYTHON) $(VENV)/pyvenv.cfg
+$(BUILD)/venv: constraints.txt .python-version $(BUILD)/CURDIR $(PYTHON) $(VENV)/pyvenv.cfg
 	@echo "weft: making .venv"
-	@python3 -c 'import sys; sys.exit("weft needs Python 3.11 or newer, this is " + sys.version.split()[0] if sys.version_info < (3, 11) else 0)'
+	@python3 -c 'import sys; sys.exit("weft needs Python 3.14 or newer, this is " + sys.version.split()[0] if sys.version_info < (3, 14) else 0)'
 	@grep -qsF "$(CURDIR)/$(VENV)" $(VENV)/bin/activate && $(PYTHON) -c 'import pip' 2>/dev/null || \
 	  python3 -m venv --clear $(VENV) || { echo "weft: python3 -m venv failed; on Debian: apt-get install python3-venv"; exit 1; }
 	@touch $@
@@ -102,7 +102,7 @@ wheel: build  ## makes dist/weft_memory-*.whl, to install on machines without Ru
 # zig has the C library of every age and machine, so one computer builds for all.
 wheels: $(BUILD)/venv  ## makes dist/*.whl for every Linux since 2018, on x86-64 and on ARM64; needs rustup
 	@$(CHECK_TOOLCHAIN)
-	@$(PYTHON) $(INSTALL) --constraint constraints.txt maturin cargo-zigbuild==0.24.1 ziglang==0.17.1
+	@$(PYTHON) $(INSTALL) --constraint constraints.txt maturin cargo-zigbuild==0.25.1 ziglang==0.17.1
 	@test ! -e $(PRELOAD) || cp $(PRELOAD) $(BUILD)/
 	@for machine in aarch64 x86_64; do \
 	  target=$$machine-unknown-linux-gnu; echo "weft: building for $$machine"; \
@@ -146,7 +146,7 @@ nixl: libweft  ## builds NIXL's back end WEFT for the NIXL that python3 has, or 
 	@source=$(NIXL)/v$(NIXL_VERSION); mkdir -p $(NIXL)/plugins; \
 	  test -d $$source || git -c advice.detachedHead=false clone --quiet --depth 1 --branch v$(NIXL_VERSION) $(NIXL_REPOSITORY) $$source; \
 	  install -m 755 $(LIBWEFT) $(NIXL)/plugins/; \
-	  plugin() { c++ -std=c++20 -O2 -fPIC -shared -Ipackaging/nixl/include -Irust/capi/include \
+	  plugin() { c++ -std=c++23 -O2 -fPIC -shared -Ipackaging/nixl/include -Irust/capi/include \
 	    $$(printf -- "-isystem $$source/src/%s " api/cpp core core/telemetry utils infra) "$${@:2}" \
 	    -L$(NIXL)/plugins -lweft -Wl,-rpath,'$$ORIGIN' -o $(NIXL)/plugins/libplugin_$$1.so; }; \
 	  plugin WEFT packaging/nixl/backend.cpp; \

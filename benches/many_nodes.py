@@ -80,7 +80,7 @@ class Connection:
                 if (status := int(head[9:12])) not in (503, 504):
                     assert status < 300 or b"NODE_EXISTS" in content, (path, content)
                     return content
-            except (OSError, asyncio.IncompleteReadError):
+            except OSError, asyncio.IncompleteReadError:
                 self.close()
             TRAFFIC.failed += self.opened_s > TRAFFIC.started_s
             await asyncio.sleep(random.uniform(0, RETRY_S))

@@ -40,9 +40,9 @@ def _carry(ends: tuple[int, int], delay_s: float) -> None:
     under_way: deque[tuple[float, int, bytes]] = deque()
     while True:
         pause = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
-        sources = [sys.stdin, *(ends if len(under_way) < _UNDER_WAY_MAX else ())]
+        sources = [sys.stdin.fileno(), *(ends if len(under_way) < _UNDER_WAY_MAX else ())]
         ready, _, _ = select.select(sources, [], [], pause)
-        if sys.stdin in ready:
+        if sys.stdin.fileno() in ready:
             return
         due = time.monotonic() + delay_s
         under_way.extend((due, other[end], os.read(end, _FRAME_BYTES_MAX)) for end in ready)

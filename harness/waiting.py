@@ -2,14 +2,12 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 # Every condition holds within a few seconds, even on a busy machine. Exceeding this means a defect.
 DEADLINE_S = 40.0
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T], *, deadline_s: float = DEADLINE_S, describe_failure: Callable[[], str] = lambda: ""
 ) -> T:
     """Return a condition's result once it is true; `describe_failure` explains a timeout."""

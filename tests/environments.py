@@ -78,7 +78,6 @@ class Environment:
             yield "rm -rf {folder}"
             yield f"micromamba create --yes --quiet --prefix {{folder}} --channel conda-forge {shlex.join(self.conda)}"
         if self.groups:
-            # pip has --group only since 25.1, and Python 3.11 bundles an older one.
             groups = tomllib.loads(Path("pyproject.toml").read_text())["dependency-groups"]
             packages = shlex.join(package for group in self.groups for package in groups[group])
             yield f"{{python}} {PIP_INSTALL} --constraint constraints.txt {packages}"

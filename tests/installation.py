@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.house.pages import BLOCK
 from tests.process.ordinary_user import as_ordinary_user
 
-VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+VERSIONS = ("3.14", "3.15")
 ROOT = Path(__file__).parents[1]
 STEP_S = 900.0
 IMPORT_ALL = """
@@ -53,8 +53,8 @@ def find_python(version: str) -> Path:
     if (python := folder / "bin" / "python").exists():
         return python
     if shutil.which("micromamba"):
-        # Since 3.13 there are free-threaded builds too, which the wheel does not fit.
-        wanted = f"python={version}" + ("" if version in ("3.11", "3.12") else f".*=*_cp{version.replace('.', '')}")
+        # There are free-threaded builds too, which the wheel does not fit.
+        wanted = f"python={version}.*=*_cp{version.replace('.', '')}"
         run("micromamba", "create", "--yes", "--prefix", folder, "--channel", "conda-forge", wanted)
         return python
     if shutil.which("uv"):

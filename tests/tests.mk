@@ -109,7 +109,7 @@ test-lowest: build  ## the API, the journals and a whole cluster with the lowest
 	@$(BUILD)/lowest/bin/python -m pytest -q tests/api tests/serve tests/conformance/test_journals.py tests/process/transfers/test_region_transfers.py
 
 # Without WHEEL=, this tests a wheel of the current profile, so that `make test-install` needs no release build.
-test-install: build  ## installs the wheel with only its declared dependencies on PYTHONS="3.11 … 3.15", and runs the README's programs on each
+test-install: build  ## installs the wheel with only its declared dependencies on PYTHONS="3.14 3.15", and runs the README's programs on each
 	@$(SET_UP) tools
 	@test -n "$(WHEEL)" || { rm -rf $(BUILD)/wheel; \
 	  $(MATURIN) build --generate-stubs --profile $(PROFILE) --out $(BUILD)/wheel >$(BUILD)/wheel.log 2>&1 || { cat $(BUILD)/wheel.log; exit 1; }; }

@@ -23,16 +23,17 @@ jobs:
         stages: [test docs test-lowest, test-rust test-fallbacks, test-python test-release]
     # The tests install Debian's packages, and need root for network namespaces, cgroups and userfaultfd.
     container:
-      image: rust:1-bookworm
+      image: python:3.14-trixie
       options: --privileged --init --shm-size=4g
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Install Python and the network tools
+      - name: Install Rust and the network tools
         run: |
-          tests/install_packages.sh python3-venv python3-dev iproute2 fuse3
-          rustup component add clippy rustfmt
+          tests/install_packages.sh iproute2 fuse3
+          curl --proto '=https' -sSf https://sh.rustup.rs | sh -s -- -y
+          echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: Swatinem/rust-cache@v2
         with:
@@ -48,7 +49,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: rustup update stable
       - run: make wheels
       - uses: actions/upload-artifact@v4

@@ -13,7 +13,6 @@ import timeit
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 
@@ -21,8 +20,6 @@ import weft
 from benches.arrays.thread_time import thread_seconds
 from benches.hosts.content import table
 from benches.rounds import Sample
-
-T = TypeVar("T")
 
 
 def transfer(x: weft.Array, data: np.ndarray) -> Sample:
@@ -120,7 +117,7 @@ def stopped(x: weft.Array, data: np.ndarray, *, sealed: bool) -> Sample:
     return {"seconds": seconds}
 
 
-def _write_and_read(x: weft.Array, data: np.ndarray, measure: Callable[[Callable[[], object]], T]) -> dict[str, T]:
+def _write_and_read[T](x: weft.Array, data: np.ndarray, measure: Callable[[Callable[[], object]], T]) -> dict[str, T]:
     out = x[...]
     np.invert(data, out=data)  # Neither the lenders nor `out` have these bytes yet.
     results = {"write": measure(lambda: x.__setitem__(..., data)), "read": measure(lambda: x.read(out=out))}

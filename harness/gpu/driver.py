@@ -20,7 +20,7 @@ _HOST_FUNCTION = ctypes.CFUNCTYPE(None, ctypes.c_void_p)
 def build_double(folder: Path) -> Path:
     """Compile the driver double, with the kernel's text in it."""
     built = folder / "libcuda_double.so"
-    flags = ["-O2", "-g", "-shared", "-fPIC", "-pthread", "-std=gnu11", "-Wall", "-Wextra", "-Werror"]
+    flags = ["-O2", "-g", "-shared", "-fPIC", "-pthread", "-std=gnu23", "-Wall", "-Wextra", "-Werror"]
     command = ["cc", *flags, "-Wno-unknown-pragmas", f'-DUNPACK_TEXT="{TEXT}"', str(HERE / "cuda_double.c")]
     subprocess.run([*command, "-o", str(built)], check=True, timeout=60)
     return built

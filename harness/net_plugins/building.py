@@ -22,7 +22,7 @@ def build_socket(libnccl: Path, plugin: Path) -> Path:
 
 
 def _compile(source: str, library: Path, *definitions: str) -> Path:
-    flags = ["-O2", "-g", "-shared", "-fPIC", "-pthread", "-std=gnu11", "-Wall", "-Wextra", "-Werror"]
+    flags = ["-O2", "-g", "-shared", "-fPIC", "-pthread", "-std=gnu23", "-Wall", "-Wextra", "-Werror"]
     subprocess.run(["cc", *flags, *definitions, str(HERE / source), "-o", str(library), "-ldl"], check=True, timeout=60)
     return library
 

@@ -247,7 +247,7 @@ def process_is_alive(pid: int) -> bool:
         # Read as bytes, because a process name can be any bytes, and the kernel may cut it in the middle of a
         # character.
         state = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return False
     return state not in (b"Z", b"X")
 

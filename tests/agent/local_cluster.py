@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import msgspec
@@ -36,7 +36,6 @@ from weft.model.errors import Disconnected, NoMemory, TimedOut, Unreachable
 from weft.model.ids import NodeId
 from weft.telemetry import Log
 
-T = TypeVar("T")
 MIB = 1 << 20
 # Every condition of these tests holds within milliseconds; exceeding this means a defect.
 DEADLINE_S = 10.0
@@ -216,7 +215,7 @@ class LocalCluster:
     """Whether nodes start as with `--lend auto`."""
     _order: Iterator[int] = field(default_factory=itertools.count)
 
-    async def ask(self, flow: Flow[T]) -> T:
+    async def ask[T](self, flow: Flow[T]) -> T:
         return await run_async(flow, self.questions_wire or self.wire, AsyncSystemClock(), random.Random(1))
 
     async def start(
@@ -312,7 +311,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.005)
 
 
-async def wait_for_value(read: Callable[[], Awaitable[T]], condition: Callable[[T], bool]) -> T:
+async def wait_for_value[T](read: Callable[[], Awaitable[T]], condition: Callable[[T], bool]) -> T:
     """Read a value until it satisfies the condition, and return it."""
     async with asyncio.timeout(DEADLINE_S):
         while not condition(value := await read()):  # noqa: ASYNC110 - as above

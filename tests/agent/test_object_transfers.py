@@ -2,11 +2,11 @@
 
 import errno
 import hashlib
+from collections.abc import Buffer
 from pathlib import Path
 from typing import Any
 
 import pytest
-from typing_extensions import Buffer
 
 from weft.agent.objects.staging import Staging
 from weft.agent.objects.store import RealDisk, Store

@@ -29,7 +29,7 @@ def run(kind: type[Workload], seed: int, sizes: Sizes, faults: Collection[str] =
                 workload.inflict(fault)
                 workload.counts[fault] += 1
             workload.check()
-    except (Unavailable, KeyboardInterrupt):
+    except Unavailable, KeyboardInterrupt:
         shutil.rmtree(folder)
         raise
     except BaseException:

@@ -168,7 +168,7 @@ def _is_at_rest(url: str) -> bool:
     try:
         with urllib.request.urlopen(f"{url}/ledger", timeout=2) as answer:
             now: dict[str, Any] = json.load(answer)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return (now["da_state"], now["pending"], now["unshipped"]) == ("healthy", 0, 0)
 
@@ -187,7 +187,7 @@ def _post(url: str, body: bytes, request_id: str) -> int | None:
             return status
     except urllib.error.HTTPError as error:
         return error.code
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     except Exception as error:
         # A connection that breaks during an answer raises various http.client exceptions.

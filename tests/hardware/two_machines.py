@@ -19,12 +19,10 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import weft
 from weft.dataplane.rdma import report_rdma
 
-T = TypeVar("T")
 URL = "http://10.77.0.1:8080"
 LENDER = "weft.agent --name one --lend 16MiB --objects none --host 10.77.0.1"
 PAGE, PAGES, BLOCK = 4096, 16_384, 64 << 10
@@ -39,14 +37,14 @@ def content(seed: object, size_bytes: int = PAGE) -> bytes:
     return hashlib.sha256(str(seed).encode()).digest() * (size_bytes // 32)
 
 
-def until(what: str, attempt: Callable[[], T]) -> T:
+def until[T](what: str, attempt: Callable[[], T]) -> T:
     """Repeat an attempt until its result is true. What the other machine has not started yet counts as false."""
     ends_s = time.monotonic() + PATIENCE_S
     while time.monotonic() < ends_s:
         try:
             if result := attempt():
                 return result
-        except (weft.errors.ClusterNotFound, weft.errors.EndpointNotFound, weft.errors.CapacityExceeded):
+        except weft.errors.ClusterNotFound, weft.errors.EndpointNotFound, weft.errors.CapacityExceeded:
             time.sleep(1)
     raise TimeoutError(f"{what} did not happen in {PATIENCE_S} s; {report_rdma()}")
 

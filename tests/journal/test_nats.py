@@ -263,7 +263,7 @@ async def patiently(request: Callable[[], Awaitable[Any]]) -> Any:
         while True:
             try:
                 return await request()
-            except (JournalFailed, TimeoutError, ServiceUnavailableError):
+            except JournalFailed, TimeoutError, ServiceUnavailableError:
                 await asyncio.sleep(0.1)
 
 

@@ -251,7 +251,7 @@ async def test_stopped_server_does_not_delay_past_deadline(monkeypatch: pytest.M
                         tail = await journal.tail()
                         await append_all(journal, first=tail, last=5)
                         break
-                    except (JournalFailed, PositionTaken):
+                    except JournalFailed, PositionTaken:
                         await asyncio.sleep(0.05)
             assert list(await journal.read(Position(0), 10)) == LOG[:5]
 

@@ -301,7 +301,7 @@ async def test_unfinished_requests_keep_out_no_client(connect: Connect) -> None:
 
 async def test_answered_request_is_freed(connect: Connect) -> None:
     clients = [await connect() for _ in range(20)]
-    request = b"POST /unread?%b HTTP/1.1\r\nx: %b\r\ncontent-length: 50000\r\n\r\n" % ((b"x" * 30_000,) * 2)
+    request = b"POST /unread?%b HTTP/1.1\r\nhost: x\r\nx: %b\r\ncontent-length: 50000\r\n\r\n" % ((b"x" * 30_000,) * 2)
     tracemalloc.start()
     try:
         for client in clients:

@@ -186,7 +186,7 @@ def run_week(directory: Path, seed: int, *, rests: bool) -> None:
     try:
         assert week.loop.run_until(task.done, 40 * DAY_S), f"seed {seed} did not end"
         task.result()
-    except (AssertionError, JournalFailed):
+    except AssertionError, JournalFailed:
         print(f"seed {seed}", week.log.getvalue()[-4_000:])
         raise
     finally:

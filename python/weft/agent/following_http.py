@@ -19,7 +19,7 @@ class FollowingHttp:
     async def send(self, request: Request, timeout_s: float) -> Response:
         try:
             return await self._http.send(request, timeout_s)
-        except (Unreachable, TimedOut):
+        except Unreachable, TimedOut:
             if (url := self._find_url()) != self.url:
                 before, self._http, self.url = self._http, self._connect(url), url
                 await before.close()

@@ -42,7 +42,7 @@ class GpuMeter:
             self._library: ctypes.CDLL | None = ctypes.CDLL(text_of(os.environ, VARIABLE) or _SONAME)
             if self._library.nvmlInit_v2() != 0:
                 self._library = None
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             self._library = None
 
     def read(self) -> tuple[GpuReading, ...]:

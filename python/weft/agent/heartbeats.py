@@ -11,7 +11,6 @@ import asyncio
 import heapq
 import statistics
 from collections.abc import Callable, Sequence, Set
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -57,8 +56,6 @@ from weft.model.followers import ExtentKey
 from weft.model.ids import Generation, Incarnation, NodeId, parse_incarnation, spell_incarnation
 from weft.runtime.waiting import wait_for_first
 
-T = TypeVar("T")
-
 # While this node still works on its target, the coordinator answers each heartbeat at once, with the target that the
 # node already has. So the next heartbeat waits for a change here, for at most this long.
 _BUSY_S = 1.0
@@ -89,7 +86,7 @@ class FlowRunner:
         self._clock = clock
         self._chance = chance
 
-    async def ask(self, flow: Flow[T]) -> T:
+    async def ask[T](self, flow: Flow[T]) -> T:
         """Run a flow and return its result."""
         return await run_async(flow, self._http, self._clock, self._chance)
 

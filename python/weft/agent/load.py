@@ -56,7 +56,7 @@ class LoadMeter:
         try:
             self._read_ticks()
             memory = measure_memory(self._root)
-        except (OSError, ValueError, LookupError):
+        except OSError, ValueError, LookupError:
             return None
         return Load(
             cpu_free=self._cpu_free,
@@ -81,7 +81,7 @@ class LoadMeter:
         try:
             line = (self._root / "proc/pressure/io").read_text(encoding="ascii").partition("\n")[0]
             return _share(float(line.partition("avg10=")[2].split()[0]), 100)
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             return self._waiting
 
 

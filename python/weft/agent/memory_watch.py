@@ -153,7 +153,7 @@ class MachineMeter:
                 battery=self._battery,
                 cap_bytes=self._read_cap(),
             )
-        except (OSError, ValueError, LookupError):
+        except OSError, ValueError, LookupError:
             return None
 
 

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import structs
 
@@ -54,8 +54,6 @@ from weft.model.sizes import format_size
 from weft.runtime.local_channel import LocalChannel
 from weft.runtime.restarting import Work, keep_running, start_background
 from weft.runtime.waiting import wait_for_first
-
-T = TypeVar("T")
 
 # The timeout of one request. It is short, because the node repeats requests anyway and should report soon that the
 # coordinator does not answer.
@@ -338,7 +336,7 @@ class Agent:
         while True:
             try:
                 return await self._join_once(incarnation)
-            except (ClusterNotFound, NodeNotFound):
+            except ClusterNotFound, NodeNotFound:
                 # The cluster was destroyed, or this node removed from it, while the node was joining. Start again.
                 await self._clock.sleep(_PAUSE_FIRST_S)
 
@@ -518,7 +516,7 @@ class Agent:
         if await self._await_own_cluster(cluster_id):
             self._status_log.remark("the coordinator has a cluster again, and this node is joining it")
 
-    async def _retry(self, flow: Callable[[], Flow[T]]) -> T:
+    async def _retry[T](self, flow: Callable[[], Flow[T]]) -> T:
         """Run a flow, and repeat it while the coordinator is away. Raises errors that waiting cannot fix."""
         while True:
             try:
@@ -564,7 +562,7 @@ class Agent:
             self._status_log.remark(f"node {self._settings.name} is leaving; regions that lose extents: {named}")
         try:
             await self._runner.ask(leave(self._coordinator, self._settings, _LEAVE_S))
-        except (NodeNotFound, ClusterNotFound):
+        except NodeNotFound, ClusterNotFound:
             pass
         except WeftError as error:
             self._status_log.remark(f"could not notify the coordinator that this node is leaving: {error}")

@@ -1,6 +1,6 @@
 """The routes of a chain's members. Without a chain they answer 404."""
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
@@ -10,7 +10,7 @@ from weft.model import errors
 from weft.model.access import Hex
 from weft.model.digest_encoding import canonical_bytes
 
-MemberRole: TypeAlias = Literal["writer", "follower", "catching up", "disconnected", "offline"]
+type MemberRole = Literal["writer", "follower", "catching up", "disconnected", "offline"]
 
 
 class MemberInfo(msgspec.Struct, frozen=True, kw_only=True):

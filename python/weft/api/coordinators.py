@@ -1,7 +1,7 @@
 """How the coordinators of a shared journal tell each other and their clients where they are."""
 
 from enum import StrEnum
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -42,7 +42,7 @@ class CoordinatorsReply(msgspec.Struct, frozen=True, kw_only=True):
     coordinators: Annotated[list[str], Meta(max_length=COORDINATORS_MAX)]
 
 
-Pools: TypeAlias = Annotated[list[PoolBody], Meta(max_length=POOLS_MAX)]
+type Pools = Annotated[list[PoolBody], Meta(max_length=POOLS_MAX)]
 
 
 class CoordinatorEngines(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

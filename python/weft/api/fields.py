@@ -1,7 +1,7 @@
 """The field types of all bodies, with their limits, so that invalid values are refused while decoding."""
 
 from datetime import UTC, datetime
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
@@ -12,8 +12,6 @@ from weft.model.patterns import exact
 
 TEXT_LENGTH_MAX: Final = 256
 """Letters in a name or an address. DNS names have at most 253 characters."""
-
-Kind = TypeVar("Kind", bound=msgspec.Struct)
 
 
 Count = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
@@ -60,7 +58,7 @@ def iso_time(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1_000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def copy_fields(source: msgspec.Struct, kind: type[Kind], /, **others: Any) -> Kind:
+def copy_fields[Kind: msgspec.Struct](source: msgspec.Struct, kind: type[Kind], /, **others: Any) -> Kind:
     """Make a struct of type `kind` from the fields of `source`. `others` are fields that the source does not have.
 
     A field that is in neither raises an error, even if it has a default, so that no given value is silently replaced by

@@ -1,6 +1,5 @@
 """The OpenAPI document, derived from the route table and the types it names."""
 
-import inspect
 import re
 from collections.abc import Sequence
 from typing import Any, Final
@@ -90,9 +89,6 @@ def describe(routes: Sequence[Route], version: str) -> dict[str, Any]:
     schemas, components = msgspec.json.schema_components(types, ref_template=_COMPONENTS)
     schema_of = dict(zip(types, schemas, strict=True))
     for component in components.values():
-        if "description" in component:
-            # Python 3.13 removes the indentation of docstrings, and earlier versions don't.
-            component["description"] = inspect.cleandoc(component["description"])
         # Incarnations are numbers in events, but `encode_event` writes them as hex digits, like all bodies.
         if component.get("properties", {}).get("incarnation") == {"type": "integer"}:
             component["properties"]["incarnation"] = msgspec.json.schema(IncarnationText)

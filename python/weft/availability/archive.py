@@ -15,14 +15,13 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from weft.availability.layer import Commitment, commit_to
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
 from weft.runtime.durable_sqlite import opening
 from weft.runtime.files import replace_file, sync_directory, write_synced
 
-T = TypeVar("T")
 INDEX_NAME: Final = "index.sqlite"
 _OWNER_NAME: Final = "place"
 SCHEMA_VERSION: Final = 1
@@ -171,7 +170,7 @@ class Archive:
         await self._run(self._index.close)
         self._thread.shutdown()
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def _run[T](self, work: Callable[[], T]) -> T:
         try:
             return await asyncio.get_running_loop().run_in_executor(self._thread, work)
         except sqlite3.Error as error:

@@ -270,7 +270,7 @@ async def read_cursor(notes: Notes, comparison: LogComparison, layer: Layer) -> 
         is_ours = note.identity == layer.identity and await comparison.has(
             note.position, Digest(bytes.fromhex(note.digest))
         )
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return START
     return Cursor(note.cursor) if is_ours else START
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from weft.journal.sqlite_repair import was_cut_by_copying
 from weft.journal.tail_note import Tail, TailNote, read_tail
@@ -20,7 +20,6 @@ from weft.model.errors import PendingFailed
 from weft.model.ids import Position
 from weft.runtime.durable_sqlite import opening
 
-T = TypeVar("T")
 Statement = tuple[str, tuple[Any, ...]]
 
 FILE_NAME: Final = "availability.sqlite"
@@ -124,7 +123,7 @@ class Notes:
         if self._tail is not None:
             self._tail.close()
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def _run[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     def _commit(self, notes: dict[str, str], statements: tuple[Statement, ...], synced: bool) -> None:
@@ -155,7 +154,7 @@ class Notes:
                 is_empty = connection.execute("PRAGMA user_version").fetchone() == (0,)
                 query = "SELECT value FROM notes WHERE name = ?"
                 row = None if is_empty else connection.execute(query, (_COMMITS,)).fetchone()
-        except (OSError, sqlite3.Error):
+        except OSError, sqlite3.Error:
             # The regular opening reports this error.
             return
         count = 0 if row is None else int(row[0])

@@ -44,7 +44,7 @@ class Held:
                 else:
                     self.snapshots.add(entry.envelope)
 
-    def missing(self, after: Position, until: Position) -> AsyncGenerator[SealedBatch, None]:
+    def missing(self, after: Position, until: Position) -> AsyncGenerator[SealedBatch]:
         """The batches of the journal between two positions that were not read."""
         return (sealed async for sealed in self.shipping.between(after, until) if sealed.digest not in self._digests)
 

@@ -129,7 +129,7 @@ class Shipping:
             raise JournalFailed(f"the journal has lost its batch at position {after + 1}", position=after + 1)
         return batches
 
-    async def between(self, after: int, last: int) -> AsyncGenerator[SealedBatch, None]:
+    async def between(self, after: int, last: int) -> AsyncGenerator[SealedBatch]:
         """The committed batches after a position, up to another. Raises `JournalFailed`."""
         while after < last:
             for sealed in await self.read(Position(after), min(_READ_BATCHES, last - after)):

@@ -53,7 +53,7 @@ class ShippingCheckpoint:
             checkpoint = _decoder.decode(await self._journal.last_note())
             if checkpoint.layer in self._known_as and await self._digest_at(checkpoint.position) == checkpoint.digest:
                 return checkpoint.position
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return Position(0)
         except JournalFailed as error:
             self._log.warning("the shipping checkpoint could not be read", code=error.code, reason=error.message)

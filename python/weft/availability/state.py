@@ -7,7 +7,7 @@ checks are passed in, `core.layer_failover` decides what they mean, and the new 
 import asyncio
 import math
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -27,7 +27,6 @@ longer."""
 PUT_S_MAX: Final = 150.0
 """For storing blobs, with all retries of the slowest layer. After that the layer hangs."""
 
-T = TypeVar("T")
 
 _IN_ORDER = (LayerStanding.HEALTHY, LayerStanding.WARNING)
 """The states before a failover. From every other state a single failed check is enough, without a warning first."""
@@ -211,7 +210,7 @@ class AvailabilityState:
                 del self._waiting[future]
         return holds(self.now)
 
-    async def during(
+    async def during[T](
         self, holds: Callable[[Routing], bool], puts: Coroutine[Any, Any, T], within_s: float = PUT_S_MAX
     ) -> T:
         """Run puts as long as a condition holds and there is time. Raises `LayerUnknown` if they were cancelled."""

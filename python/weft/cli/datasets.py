@@ -56,7 +56,7 @@ def source_errors(source: str) -> Iterator[None]:
     """End the command with a message. Each client library of fsspec has errors of its own."""
     try:
         yield
-    except (WeftError, click.ClickException):
+    except WeftError, click.ClickException:
         raise
     except Exception as error:
         raise CommandFailed(f"cannot read {redact(source)}: {_cause(error)}") from None

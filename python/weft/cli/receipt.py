@@ -6,7 +6,7 @@ wait for.
 
 import time
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 import msgspec
@@ -24,7 +24,6 @@ from weft.runtime.bounded_files import read_at_most
 WAIT_S_MAX = 30
 _FILE = FilePath(dir_okay=False)
 _EXISTING_FILE = FilePath(exists=True, dir_okay=False)
-T = TypeVar("T")
 RECEIPT_BYTES_MAX: Final = 64 << 20
 """A receipt has a few kilobytes, and a few hundred bytes more for each node that it compares."""
 
@@ -171,7 +170,7 @@ def committee(rotate: bool, replace: bool, client: Client, as_json: bool) -> Non
         click.echo(f"receipts are not signed: {found.trouble}")
 
 
-def _read(file: Path, kind: type[T]) -> T:
+def _read[T](file: Path, kind: type[T]) -> T:
     try:
         # It may be a pipe, as in `weft receipt verify <(curl URL)`.
         with file.open("rb") as stream:

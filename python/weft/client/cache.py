@@ -25,7 +25,7 @@ from weft.model.sizes import parse_size
 from weft.runtime.closing import Closeable
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from collections.abc import Buffer
 
 Keys = Sequence[str | bytes]
 

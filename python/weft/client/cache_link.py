@@ -8,7 +8,7 @@ import weakref
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from weft.api.caches import CacheInfo
 from weft.client.local_nodes import prefer_loopback
@@ -21,8 +21,6 @@ from weft.dataplane import CacheClient
 from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.model.errors import CacheNotFound, ClusterNotFound, Failed, WeftError
 from weft.model.ids import parse_region_name
-
-T = TypeVar("T")
 
 REFRESH_S: Final = 2.0
 """How often the coordinator is asked for the lenders, and how long it may take."""
@@ -72,7 +70,7 @@ class CacheLink:
         """How many lenders the coordinator last named."""
         return 0 if self._info is None else len(self._info.lenders)
 
-    def call(self, request: Callable[[CacheClient], T]) -> T:
+    def call[T](self, request: Callable[[CacheClient], T]) -> T:
         """Run a request. Repeats it once if a lender knows that the cache was cleared or has other lenders."""
         info, result = self._info, request(self._client)
         if self._client.is_outdated():

@@ -9,7 +9,7 @@ import os
 import socket
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
-from typing import IO, TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import IO, TYPE_CHECKING, Any, Final, overload
 
 from weft import config
 from weft.api.caches import CacheSummary
@@ -44,17 +44,15 @@ from weft.model.url_redaction import redact
 
 if TYPE_CHECKING:
     import io
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Buffer, Callable, Iterator, Mapping
 
     from numpy.typing import DTypeLike
-    from typing_extensions import Buffer
 
     from weft.client.arrays.array import Array
     from weft.client.arrays.opening import ShapeLike
     from weft.client.arrays.staging import Replaces
     from weft.client.sharing.shared_value import SharedValue
 
-T = TypeVar("T")
 
 _DISPLAY_PATIENCE_S: Final = 2.0
 """How long a notebook waits for the table of a cluster, before it shows only the address."""
@@ -315,7 +313,7 @@ class Cluster(Session):
 
         try:
             info = self.ask(self.coordinator.region(parse_region_name(name)))
-        except (RegionNotFound, InvalidField):
+        except RegionNotFound, InvalidField:
             return None
         return info if is_named(info) else None
 

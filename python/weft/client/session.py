@@ -6,7 +6,7 @@ import socket
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from weft import config
 from weft.client.local_nodes import prefer_loopback
@@ -24,8 +24,6 @@ from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.model.errors import BadArgument, EndpointNotFound, InvalidField, NodeNotFound
 from weft.model.ids import parse_node_id
 from weft.runtime.closing import Closeable
-
-T = TypeVar("T")
 
 
 class Leased(Protocol):
@@ -148,7 +146,7 @@ class Session(Closeable):
                 self._caller = client_endpoint(name=self.holder, secret=self.secret, cluster_id=cluster_id)
             return self._caller
 
-    def ask(self, flow: Flow[T]) -> T:
+    def ask[T](self, flow: Flow[T]) -> T:
         """Run one of the coordinator's flows."""
         return run(flow, self._http, self._clock, self._chance)
 

@@ -16,10 +16,9 @@ import secrets
 import socket
 import time
 import warnings
+from collections.abc import Buffer
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import urlsplit
-
-from typing_extensions import Buffer
 
 from weft import config
 from weft.api.heartbeat import BEAT_WAIT_MS, BeatBody, Observations

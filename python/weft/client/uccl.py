@@ -246,7 +246,7 @@ class Endpoint(Closeable):
                 return True, known
         try:
             peer = self._endpoint.connect(metadata)
-        except (WeftError, ValueError):
+        except WeftError, ValueError:
             return False, 0
         number = self._keep(peer)
         with self._lock:
@@ -275,7 +275,7 @@ class Endpoint(Closeable):
         del floatType
         try:
             registration = self._endpoint.register_address(ptr, size)
-        except (WeftError, OverflowError, TypeError):
+        except WeftError, OverflowError, TypeError:
             return False, 0
         with self._lock:
             self._memory[registration.number] = _Memory(registration, ptr)
@@ -325,7 +325,7 @@ class Endpoint(Closeable):
             return False, b""
         try:
             item = pack_item(found.registration.advertise(ptr - found.base, size, lasts_ms=_LASTS_MS), ptr, size)
-        except (WeftError, OverflowError):
+        except WeftError, OverflowError:
             return False, b""
         with self._lock:
             self._items[mr_id, ptr, size] = item

@@ -8,11 +8,11 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from enum import IntEnum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from weft.cometbft.interface import BLOCK_TRANSACTIONS_MAX, Application
 
-Fields: TypeAlias = Sequence[tuple[int, int | bytes]]
+type Fields = Sequence[tuple[int, int | bytes]]
 
 APP_HASH: Final = b"weft"
 """Constant: a block contains its batch, and each change would cost an empty block."""
@@ -117,7 +117,7 @@ async def _read_message(reader: asyncio.StreamReader) -> bytes | None:
         while head[-1] & 0x80:
             head += await reader.readexactly(1)
         return await reader.readexactly(_read_varint(head, 0)[0])
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return None
 
 

@@ -21,6 +21,6 @@ async def call(path: str, method: str, **parameters: object) -> dict[str, Any] |
             finally:
                 writer.close()
         result: dict[str, Any] | None = msgspec.json.decode(response.partition(b"\r\n\r\n")[2]).get("result")
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
     return result

@@ -103,7 +103,7 @@ def parse_member(text: str) -> ChainMember:
         if is_base_url(address) and not urlsplit(address).path:
             port = parse_port(engine_port, "MEMBER") if engine_port else ENGINE_PORT
             return msgspec.convert({"key": key, "address": address, "engine_port": port}, ChainMember)
-    except (ValueError, msgspec.ValidationError):
+    except ValueError, msgspec.ValidationError:
         pass
     raise Misconfigured(
         f"{text!r} is not a member; pass what `weft chain key` prints on its machine", variable="MEMBER"

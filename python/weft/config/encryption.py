@@ -92,7 +92,7 @@ def _stored(directory: Path) -> list[bytes]:
     path = directory / ENCRYPTION_FILE
     try:
         return read_regular(path, SETTINGS_BYTES_MAX).split()
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         # The directory may be another user's, with the secret given in a variable.
         return []
     except OSError as error:

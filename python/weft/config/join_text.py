@@ -105,7 +105,7 @@ def keep_secret(directory: Path, secret: str) -> None:
     path, secret = directory / SECRET_FILE, read_keyring(directory, secret.encode()).current.decode()
     try:
         known = read_regular(path, SETTINGS_BYTES_MAX).decode().strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         known = None
     if known == secret:
         return

@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Mapping
 from types import NoneType
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -37,7 +37,6 @@ from weft.model.errors import (
 from weft.model.url_redaction import redact
 from weft.model.version import VERSION
 
-T = TypeVar("T")
 AT_LEAST: Final = "at_least"
 TARGET_BYTES_MAX: Final = 16 << 10
 """Names have at most 512 bytes. With a copy in a header, this still fits into the head that a coordinator accepts."""
@@ -45,7 +44,7 @@ _ROUTES: Final = {route.operation: route for route in ROUTES}
 _PARAMETER: Final = re.compile(r"\{(\w+)\}")
 
 
-class ApiCall(Struct, Generic[T], frozen=True, kw_only=True):
+class ApiCall[T](Struct, frozen=True, kw_only=True):
     """An operation of the route table with the values for its path, query and body.
 
     `wait_ms` is how long the coordinator is asked to wait before it answers. `is_pinned` is as in `Request`.
@@ -101,7 +100,7 @@ def _segment(value: str) -> str:
     return value.replace(".", "%2E") if value in (".", "..") else quote(value, safe="")
 
 
-def parse(call: ApiCall[T], response: Response) -> T:
+def parse[T](call: ApiCall[T], response: Response) -> T:
     """Decode the body of a success, or raise the refusal."""
     if not 200 <= response.status < 300:
         raise refusal(response)

@@ -7,7 +7,7 @@ answers, that time is added.
 
 from collections.abc import Callable, Sequence
 from types import NoneType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
@@ -66,7 +66,6 @@ if TYPE_CHECKING:
     from weft.dataplane.rdma import RdmaRecord
     from weft.dataplane.transport_selection import RegisteredEndpoint
 
-T = TypeVar("T")
 
 # Default deadline of a request. A restarting coordinator is back within this time.
 PATIENCE_S = 2 * REQUEST_MS_MAX / 1000
@@ -510,7 +509,7 @@ class CoordinatorApi:
             yield Pause(_DELETION_PAUSE_S)
         raise _still_exists(name, limit_s)
 
-    def _ask(self, operation: str, reply: type[T], patience_s: float | None, *in_path: str, **rest: Any) -> Flow[T]:
+    def _ask[T](self, operation: str, reply: type[T], patience_s: float | None, *in_path: str, **rest: Any) -> Flow[T]:
         path = dict(zip(path_names(operation), in_path, strict=True))
         token = self._token() if callable(self._token) else self._token
         call = ApiCall(operation=operation, reply=reply, path=path, token=token, **rest)

@@ -11,14 +11,12 @@ neither sockets nor clocks. Flows are composed with `yield from`. h11 and httpx'
 """
 
 from collections.abc import Generator
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from msgspec import Struct
 
 from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance, Request, SyncClock, SyncHttp
 from weft.model.errors import WeftError
-
-T = TypeVar("T")
 
 
 class Send(Struct, frozen=True):
@@ -42,8 +40,8 @@ class Mint(Struct, frozen=True):
     """Creates a request id."""
 
 
-Step: TypeAlias = Send | Pause | Now | Mint
-Flow: TypeAlias = Generator[Step, Any, T]
+type Step = Send | Pause | Now | Mint
+type Flow[T] = Generator[Step, Any, T]
 
 
 def now() -> Flow[float]:
@@ -52,7 +50,7 @@ def now() -> Flow[float]:
     return at_s
 
 
-def run(flow: Flow[T], http: SyncHttp, clock: SyncClock, chance: Chance) -> T:
+def run[T](flow: Flow[T], http: SyncHttp, clock: SyncClock, chance: Chance) -> T:
     """Run a flow to its end in this thread. Raises what the flow raises."""
     given: Any = None
     error: WeftError | None = None
@@ -79,7 +77,7 @@ def run(flow: Flow[T], http: SyncHttp, clock: SyncClock, chance: Chance) -> T:
             error = caught
 
 
-async def run_async(flow: Flow[T], http: AsyncHttp, clock: AsyncClock, chance: Chance) -> T:
+async def run_async[T](flow: Flow[T], http: AsyncHttp, clock: AsyncClock, chance: Chance) -> T:
     """Run a flow to its end in this task. Raises what the flow raises."""
     given: Any = None
     error: WeftError | None = None

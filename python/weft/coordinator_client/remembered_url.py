@@ -28,7 +28,7 @@ class RememberedUrlHttp:
         """Return the response within the timeout."""
         try:
             return self._http.send(request, timeout_s)
-        except (Unreachable, TimedOut):
+        except Unreachable, TimedOut:
             self._follow()
             raise
 

@@ -11,7 +11,6 @@ The id then stays the same until a coordinator has decided.
 """
 
 from contextlib import suppress
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -32,8 +31,6 @@ from weft.model.errors import (
     WeftError,
 )
 
-T = TypeVar("T")
-
 # Pause after a temporary failure; it doubles from the first to the longest.
 _PAUSE_FIRST_S = 0.05
 _PAUSE_LONGEST_S = 2.0
@@ -48,7 +45,7 @@ _UNDECIDED = (*_LOST, Unreachable, Unavailable, LayerFailed)
 """This attempt was not processed, so the outcome of an earlier one is still unknown."""
 
 
-def perform(call: ApiCall[T], deadline_s: float) -> Flow[T]:
+def perform[T](call: ApiCall[T], deadline_s: float) -> Flow[T]:
     """Perform the call and retry temporary failures until `deadline_s` on the flow's clock.
 
     When a follower names the writer, the request goes there at once, under the same id. If that coordinator is gone, or

@@ -7,20 +7,18 @@ covers all types. `tests/house/test_type_info.py` checks that code which program
 
 import os
 import threading
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from weft.config import MachineSettings
-
-T = TypeVar("T")
 
 _lock: Final = threading.RLock()
 """Reentrant, because a finalizer may call the coordinator at any time."""
 _ready: Final[set[object]] = set()
 
 
-def prepared(kind: T) -> T:
+def prepared[T](kind: T) -> T:
     """Return `kind`, after which any thread may decode or convert to it."""
     if kind not in _ready:
         with _lock:

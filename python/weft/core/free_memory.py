@@ -6,13 +6,13 @@ Derived from the table of nodes when it is first read, and kept up to date from 
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Mapping
 from heapq import merge
-from typing import Final, TypeAlias
+from typing import Final
 
 from weft.model.ids import NodeId
 from weft.model.node import Node
 from weft.model.stripes import STRIPE_BYTES
 
-Place: TypeAlias = tuple[int, NodeId]
+type Place = tuple[int, NodeId]
 """The number of free stripes, negative so that the most come first, and the node."""
 
 _REBUILD_SHARE: Final = 8

@@ -9,7 +9,7 @@ A snapshot includes the answers of named requests, because a caller may repeat a
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -34,8 +34,6 @@ from weft.model.region import Region
 from weft.model.scheduling import SchedulerConfig
 
 FORMAT: Final = 1
-Key = TypeVar("Key")
-Row = TypeVar("Row")
 
 
 class Answered(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -203,5 +201,5 @@ def parse_snapshot(body: bytes, position: Position) -> Snapshot:
     return snapshot
 
 
-def _copy(source: Rows[Key, Row], target: Rows[Key, Row]) -> None:
+def _copy[Key, Row](source: Rows[Key, Row], target: Rows[Key, Row]) -> None:
     target.rows.update(source.rows)

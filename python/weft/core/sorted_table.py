@@ -7,9 +7,7 @@ the next read: a lost node moves a hundred thousand objects from one set to anot
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Final, Generic, TypeVar
-
-Key = TypeVar("Key", bound=str)
+from typing import Final
 
 _BLOCK_COUNT_MAX: Final = 1_024
 """Keys per block. Moving this many takes less time than finding the block."""
@@ -17,7 +15,7 @@ _REBUILD_SHARE: Final = 8
 """If more than one key in this many has changed, sorting all keys is cheaper than single insertions."""
 
 
-class OrderedKeys(Generic[Key]):
+class OrderedKeys[Key: str]:
     """A sorted set of keys. Added and removed keys are applied at the next read."""
 
     def __init__(self, keys: Iterable[Key] = ()) -> None:
@@ -95,5 +93,5 @@ class OrderedKeys(Generic[Key]):
             self._blocks[place : place + 1] = [block[:half], block[half:]]
 
 
-def _last(block: list[Key]) -> Key:
+def _last[Key: str](block: list[Key]) -> Key:
     return block[-1]

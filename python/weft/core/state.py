@@ -14,7 +14,7 @@ numbers the secret that signed the last signed batch, and is not in the digest e
 """
 
 from collections.abc import Iterator
-from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
@@ -34,9 +34,6 @@ from weft.model.range import Range, RangeId
 from weft.model.receipt import Claim, Committee, SignedRun
 from weft.model.region import Region
 from weft.model.scheduling import SchedulerConfig
-
-Key = TypeVar("Key")
-Row = TypeVar("Row")
 
 _ABSENT: Final = object()
 GENERATIONS_PER_MS: Final = 1_000
@@ -111,7 +108,7 @@ class ReceiptMarks(NamedTuple):
     epoch: int = 0
 
 
-class Rows(Generic[Key, Row]):
+class Rows[Key, Row]:
     """The merged rows of one table."""
 
     __slots__ = ("rows",)
@@ -149,7 +146,7 @@ class Rows(Generic[Key, Row]):
                 self.rows[key] = cast("Row", row)
 
 
-class Overlay(Generic[Key, Row]):
+class Overlay[Key, Row]:
     """A draft of one table: the merged rows, and the rows that this batch changed."""
 
     # Every event uses this several times, so lookups read the merged rows' dictionary directly.
@@ -391,7 +388,7 @@ class Draft:
         return Generation(self.sequence + self.generations.offset)
 
 
-View: TypeAlias = State | Draft
+type View = State | Draft
 """What decisions and plans read."""
 
 

@@ -1,8 +1,7 @@
 """Finds the memory behind buffers, arrays and tensors, for use in transfers."""
 
+from collections.abc import Buffer
 from typing import Any, Final
-
-from typing_extensions import Buffer
 
 from weft._native import GpuBuffer
 from weft.dataplane.dlpack import dlpack_memory
@@ -42,10 +41,7 @@ def memory_of(thing: Any) -> Buffer:
         view = memoryview(thing)
         # A single value or structure has no dimension.
         return view if view.ndim else view.cast("B")
-    except (TypeError, BufferError, ValueError):
-        # Before Python 3.12, `memoryview` cannot ask a region for its memory; its `buffer` has it.
-        if isinstance(lent := getattr(thing, "buffer", None), memoryview):
-            return lent
+    except TypeError, BufferError, ValueError:
         if not hasattr(thing, "__dlpack__"):
             raise BadArgument(
                 f"{type(thing).__name__} does not expose a buffer; pass a buffer (bytearray, numpy, mmap) or a tensor "

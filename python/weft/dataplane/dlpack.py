@@ -7,10 +7,10 @@ the tensor to its producer.
 """
 
 import ctypes
+from collections.abc import Buffer
 from typing import Any, Final, cast
 
 from msgspec import Struct
-from typing_extensions import Buffer
 
 from weft.model.errors import BadArgument, NotSupported
 

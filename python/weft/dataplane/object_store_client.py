@@ -9,7 +9,7 @@ import contextlib
 import hashlib
 import threading
 from collections.abc import Callable, Iterator
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from weft.dataplane.endpoint import Advert, Peer
 from weft.dataplane.object_messages import (
@@ -47,8 +47,6 @@ def store_ms_max(size_bytes: int) -> int:
     """How long a node may take to write an object of this size to a slow disk."""
     return TRANSFER_MS_BASE + size_bytes * 1_000 // STORE_BYTES_PER_S_MIN
 
-
-Kind = TypeVar("Kind")
 
 ATTEMPTS_MAX: Final = 4
 """One broken connection does not mean that the node is gone; four in a row do."""
@@ -228,7 +226,7 @@ class Holder(Closeable):
         return ObjectCorrupt(f"node {self._node_id} {what}", hash=object_hash, node_id=self._node_id)
 
 
-def retry_transfer(work: Callable[[], Kind]) -> Kind:
+def retry_transfer[Kind](work: Callable[[], Kind]) -> Kind:
     """Run a transfer, and repeat it if its connection breaks.
 
     A node that is gone refuses the next connection, so only running nodes are tried again.
@@ -239,7 +237,7 @@ def retry_transfer(work: Callable[[], Kind]) -> Kind:
     return work()
 
 
-def _expect(answer: object, kind: type[Kind]) -> Kind:
+def _expect[Kind](answer: object, kind: type[Kind]) -> Kind:
     if not isinstance(answer, kind):
         raise BadFrame(f"the response was {type(answer).__name__} instead of {kind.__name__}")
     return answer

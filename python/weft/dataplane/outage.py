@@ -2,19 +2,20 @@
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from weft._native import outage_age_s
 from weft.model.errors import PageUnavailable, WeftError
 
 __all__ = ["outage_age_s", "wait_out"]
 
-T = TypeVar("T")
 
 _PAUSE_S: Final = 0.1
 
 
-def wait_out(timeout_s: float, attempt: Callable[[], T], is_outage: Callable[[WeftError], bool] = lambda _: False) -> T:
+def wait_out[T](
+    timeout_s: float, attempt: Callable[[], T], is_outage: Callable[[WeftError], bool] = lambda _: False
+) -> T:
     """Repeat attempts during which a lender did not respond, or whose error `is_outage`, for up to `timeout_s`."""
     if not timeout_s:
         return attempt()

@@ -2,11 +2,9 @@
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from weft.model.errors import WeftError
-
-Method = TypeVar("Method", bound=Callable[..., Any])
 
 _LENDER_DOWN: Final = (
     "`weft status` shows which machines are down; try again when the lender is back. If it will not return, start over "
@@ -23,7 +21,7 @@ _REMEDIES: Final = {
 }
 
 
-def naming_region(method: Method) -> Method:
+def naming_region[Method: Callable[..., Any]](method: Method) -> Method:
     """Make the errors of a method name the `region` of its object."""
 
     @wraps(method)

@@ -31,8 +31,9 @@ from weft.model.errors import BadArgument, Closed, ReadOnly, StillExported
 from weft.runtime.closing import Closeable
 
 if TYPE_CHECKING:
+    from collections.abc import Buffer
+
     from numpy.typing import DTypeLike, NDArray
-    from typing_extensions import Buffer
 
 
 GuestContent = Literal["zeros", "at_home", "common"]
@@ -185,18 +186,17 @@ class RegionMemory(Closeable):
     def buffer(self) -> memoryview:
         """A zero-copy memoryview of the mapping. The memory cannot be closed while the view exists."""
         export = WindowExport(self._open_window())
-        return memoryview(export)  # type: ignore[arg-type]  # Python 3.11's stubs name no buffers.
+        return memoryview(export)  # type: ignore[arg-type]  # PyO3's stub lacks `__buffer__`.
 
     def keep_alive(self, keeper: object) -> None:
         """Make every buffer and array of the memory keep `keeper` alive, because the memory ends with it."""
         self._open_window().set_keeper(keeper)
 
     def __buffer__(self, flags: int, /) -> memoryview:
-        # `memoryview(memory)` calls this from Python 3.12 on; use `buffer` on 3.11 (PEP 688).
         return self._open_window().__buffer__(flags)  # type: ignore[attr-defined, no-any-return]
 
     def __array__(self, dtype: "DTypeLike | None" = None, copy: bool | None = None) -> "NDArray[Any]":
-        """For `numpy.asarray`, which does not see the buffer on Python 3.11."""
+        """For libraries that recognize arrays by this method."""
         import numpy
 
         return numpy.array(self.numpy(), dtype=dtype, copy=copy)

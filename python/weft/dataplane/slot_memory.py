@@ -5,7 +5,7 @@ machine. Each use has its own advert. Before the next advert is made, the last o
 user no longer accesses the memory.
 """
 
-from typing_extensions import Buffer
+from collections.abc import Buffer
 
 from weft.dataplane.endpoint import Advert, Endpoint, Registration
 

@@ -12,8 +12,7 @@ already exists, `nats_streams` checks whether it would keep every message, and t
 single server keeps the pulse in memory, and loses its stream when it restarts; the next pulse creates it again.
 
 After some errors from a server, the client closes permanently instead of reconnecting; the next request then creates a
-new client. If a request is cancelled just when its answer arrives, the client can lose the cancellation, and a task
-that keeps sending requests would never end; `await_answer` prevents this.
+new client.
 
 Durability depends on the server. With `sync_interval: always` it syncs before it answers, otherwise up to two minutes
 later. `weft.journal.nats_sync` refuses such a server.
@@ -44,7 +43,6 @@ from weft.journal.nats_client import (
     LoginRefusedError,
     NatsClient,
     UntrustedServerError,
-    await_answer,
     check_version,
     close_in_background,
     connect,
@@ -424,7 +422,7 @@ class NatsJournal:
             )
             rows: list[StoredBatch] = []
             while len(rows) <= count:
-                message = await await_answer(answers.next_msg(timeout=JOURNAL_TRY_MS / 1_000))
+                message = await answers.next_msg(timeout=JOURNAL_TRY_MS / 1_000)
                 headers = message.headers or {}
                 status = headers.get("Status")
                 if status == "503":

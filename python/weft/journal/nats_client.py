@@ -10,19 +10,16 @@ gets a timeout. So the refusal is stored and included in error messages.
 
 import asyncio
 import ssl
-from collections.abc import Coroutine, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from nats.aio.client import Client
-from nats.aio.msg import Msg
 from nats.errors import Error as NatsError
 
 from weft.model.constants import CONNECT_MS_MAX, REQUEST_MS_MAX
 from weft.model.errors import Misconfigured
 from weft.model.journal_address import JournalPlace
-
-T = TypeVar("T")
 
 _VERSION_MIN: Final = (2, 12)
 """Older servers answer a multi-message request with one message, and were not tested."""
@@ -60,10 +57,6 @@ class NatsClient(Client):
         """The last refusal in the server's words; empty if it is older than the duration of a request."""
         is_recent = asyncio.get_running_loop().time() - self._refused_s < REQUEST_MS_MAX / 1_000
         return self._refusal if is_recent else ""
-
-    async def request(self, *arguments: Any, **named: Any) -> Msg:
-        """Send a request and wait for the answer."""
-        return await await_answer(super().request(*arguments, **named))
 
     async def on_error(self, error: Exception) -> None:
         """Record an error that does not belong to a call."""
@@ -145,17 +138,6 @@ def close_in_background(client: Client, connecting: "asyncio.Task[None] | None" 
     closing = asyncio.ensure_future(_close(client, connecting))
     _CLOSING.add(closing)
     closing.add_done_callback(_CLOSING.discard)
-
-
-async def await_answer(asked: Coroutine[Any, Any, T]) -> T:
-    """Wait for an answer. Always ends when cancelled; `asyncio.wait_for` may not, before Python 3.12."""
-    task = asyncio.current_task()
-    assert task is not None, "only tasks wait"
-    cancelled_before = task.cancelling()
-    answer = await asked
-    if task.cancelling() > cancelled_before:
-        raise asyncio.CancelledError
-    return answer
 
 
 async def _close(client: Client, connecting: "asyncio.Task[None] | None") -> None:

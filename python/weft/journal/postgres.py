@@ -25,7 +25,7 @@ import asyncio
 import contextlib
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import asyncpg
 
@@ -44,8 +44,6 @@ from weft.model.digest_encoding import NO_DIGEST, Digest
 from weft.model.errors import Closed, JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalPlace
-
-T = TypeVar("T")
 
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS "{name}".batches (
@@ -475,7 +473,7 @@ class PostgresJournal:
         kept = f"SELECT digest FROM {self._schema}.batches WHERE position = $1"  # noqa: S608
         return bool(await self._ask("read", lambda server: server.fetchval(kept, position)) == digest)
 
-    async def _ask(
+    async def _ask[T](
         self,
         what: str,
         question: Callable[[Any], Awaitable[T]],
@@ -500,7 +498,7 @@ class PostgresJournal:
         except _ENGINE_ERRORS as error:
             raise JournalFailed(f"cannot {what} {self.path}: {_reason(error)}", path=self.path) from error
 
-    async def _ask_once(self, question: Callable[[Any], Awaitable[T]]) -> T:
+    async def _ask_once[T](self, question: Callable[[Any], Awaitable[T]]) -> T:
         connection = await self._pool.acquire()
         try:
             return await question(connection)

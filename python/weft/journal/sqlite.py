@@ -18,7 +18,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from weft.journal.batch_verification import StoredBatch, damaged, not_empty, too_large, trimmed, verify_run
 from weft.journal.interface import BATCH_BYTES_MAX, JOURNAL_READ_BYTES_MAX
@@ -31,8 +31,6 @@ from weft.model.errors import JournalDamaged, JournalFailed, PositionTaken
 from weft.model.ids import Position
 from weft.model.remedy import with_remedy
 from weft.runtime.durable_sqlite import opening
-
-Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 
@@ -158,7 +156,7 @@ class SqliteJournal:
         self._note.close()
         self._lock.close()
 
-    async def _run(self, work: Callable[[], Result]) -> Result:
+    async def _run[Result](self, work: Callable[[], Result]) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     def _open(self) -> sqlite3.Connection:
@@ -374,7 +372,7 @@ def holds_nothing(directory: Path) -> bool:
     try:
         noted = read_tail(directory / TAIL_NOTE)
         return (noted is None or noted.position == 0) and _peek(path, Position(0)) == _NOTHING
-    except (OSError, sqlite3.Error):
+    except OSError, sqlite3.Error:
         return False
 
 

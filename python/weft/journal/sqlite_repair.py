@@ -97,7 +97,7 @@ def repair_batch(path: Path, position: Position) -> bool:
                         (parent, digest, body, position),
                     )
                     return True
-    except (sqlite3.Error, JournalDamaged):
+    except sqlite3.Error, JournalDamaged:
         pass
     return False
 

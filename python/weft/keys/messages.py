@@ -5,7 +5,7 @@ The transport is not trusted: its TLS and its tokens come from the secret that m
 
 import hmac
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 from nacl.bindings import crypto_box_seal, crypto_box_seal_open
@@ -21,11 +21,10 @@ from weft.model.errors import BadMessage
 from weft.model.keyring import Phase
 from weft.receipts import Domain, PublicKey, SigningKey, derive_seed, verify
 
-Signed = TypeVar("Signed", KeyringReport, RotationOrder)
 _MAC_BYTES: Final = 32
 
 
-def sign(message: Signed, key: SigningKey) -> Signed:
+def sign[Signed: (KeyringReport, RotationOrder)](message: Signed, key: SigningKey) -> Signed:
     """The message with its signature."""
     return replace(message, signature=key.sign(_covered(message)).hex())
 

@@ -126,7 +126,7 @@ def _weights() -> str:
         from sglang.srt.runtime_context import get_server_args
 
         arguments = get_server_args()
-    except (ImportError, ValueError):  # Another version of SGLang, or no server.
+    except ImportError, ValueError:  # Another version of SGLang, or no server.
         return ""
     told = [getattr(arguments, name, None) for name in _WEIGHTS_ARGUMENTS]
     return hashlib.sha256(ascii(told).encode()).hexdigest()[:16]

@@ -1,12 +1,10 @@
 """Decodes JSON and numbers that come from outside the process, so that bad input fails in one way."""
 
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from weft.model.constants import COUNT_MAX
-
-T = TypeVar("T")
 
 UNDECODABLE: Final = (msgspec.DecodeError, UnicodeError, RecursionError)
 """What msgspec raises for bad JSON or MessagePack. It recurses into unknown fields too."""
@@ -14,7 +12,7 @@ _DIGITS_MAX: Final = 64
 """Room for leading zeros. `int` raises for thousands of digits."""
 
 
-def decode_json(content: bytes | str, kind: type[T]) -> T:
+def decode_json[T](content: bytes | str, kind: type[T]) -> T:
     """Raises `msgspec.DecodeError`, which is a `ValueError`, for all bad input."""
     try:
         return msgspec.json.decode(content, type=kind)

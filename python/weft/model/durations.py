@@ -6,17 +6,17 @@ keep working, and keep their positions, so the new spellings are keyword-only.
 
 import math
 from numbers import Real
-from typing import Final, TypeVar
+from typing import Final
 
 from weft.model.errors import BadArgument
-
-Default = TypeVar("Default")
 
 _SECONDS_MAX: Final = 2**40
 """Thousands of years, and still far from overflowing a deadline in milliseconds."""
 
 
-def milliseconds_of(seconds: float | None, older_ms: int | None, default_ms: Default, name: str) -> int | Default:
+def milliseconds_of[Default](
+    seconds: float | None, older_ms: int | None, default_ms: Default, name: str
+) -> int | Default:
     """Argument `name` in milliseconds, rounded up, from either spelling. Raises BadArgument."""
     if seconds is None:
         return default_ms if older_ms is None else older_ms
@@ -25,7 +25,7 @@ def milliseconds_of(seconds: float | None, older_ms: int | None, default_ms: Def
     return max(math.ceil(microseconds / 1_000), 1 if seconds else 0)
 
 
-def seconds_of(seconds: float | None, older_s: float | None, default_s: Default, name: str) -> float | Default:
+def seconds_of[Default](seconds: float | None, older_s: float | None, default_s: Default, name: str) -> float | Default:
     """Argument `name` in seconds, from either spelling. Raises BadArgument."""
     if seconds is None:
         return default_s if older_s is None else older_s

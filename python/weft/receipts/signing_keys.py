@@ -88,7 +88,7 @@ def verify(public: PublicKey, domain: Domain, message: bytes, signature: bytes) 
     if len(signature) == SIGNATURE_BYTES:
         try:
             crypto_sign_open(signature + _framed(domain, message), public)
-        except (BadSignatureError, ValueError):
+        except BadSignatureError, ValueError:
             pass
         else:
             return

@@ -117,7 +117,7 @@ def check_signature(committee: Committee, statement: Statement, signers: Sequenc
     if len(signature) == SIGNATURE_BYTES:
         try:
             crypto_sign_open(signature + message, committee.group_key)
-        except (BadSignatureError, ValueError):
+        except BadSignatureError, ValueError:
             pass
         else:
             return

@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 
 class Closeable(ABC):
@@ -24,11 +24,8 @@ class _ClosedAsync(Protocol):
     async def close(self) -> None: ...
 
 
-T = TypeVar("T", bound=_ClosedAsync)
-
-
 @asynccontextmanager
-async def closing(thing: T) -> AsyncIterator[T]:
+async def closing[T: _ClosedAsync](thing: T) -> AsyncIterator[T]:
     """Like `contextlib.closing`, for journals, layers and others whose `close` is awaited."""
     try:
         yield thing

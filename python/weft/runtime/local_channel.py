@@ -9,14 +9,12 @@ import os
 import socket
 import struct
 from collections.abc import Sequence
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import msgspec
 
 from weft.model.decoding import UNDECODABLE
 from weft.runtime.closing import Closeable
-
-T = TypeVar("T")
 
 _HEAD: Final = struct.Struct("<QQ")
 """The length of a message, and the number of its files."""
@@ -53,7 +51,7 @@ class LocalChannel(Closeable):
         for first in range(0, len(files), _FILES_AT_ONCE):
             socket.send_fds(self._socket, [b"F"], files[first : first + _FILES_AT_ONCE])
 
-    def receive(self, kind: type[T], timeout_s: float) -> T:
+    def receive[T](self, kind: type[T], timeout_s: float) -> T:
         """Receive a message, and append its descriptors to `files`."""
         self._socket.settimeout(timeout_s)
         length, count = _HEAD.unpack(self._read(_HEAD.size))

@@ -8,9 +8,8 @@ import io
 import os
 import select
 import sys
+from collections.abc import Buffer
 from typing import Final
-
-from typing_extensions import Buffer
 
 _WAIT_MS: Final = 100
 """How long a message waits for a slow reader. The server answers no request meanwhile."""

@@ -3,15 +3,15 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 RESTART_S: Final = 5.0
 """The longest pause before a restart, so that a lasting failure neither uses a CPU nor fills the log."""
 _RESTART_FIRST_S: Final = 0.1
 """The first pause, which doubles. It is short because writes and heartbeats wait for some of these tasks."""
 
-Work: TypeAlias = Callable[[], Awaitable[None]]
-Report: TypeAlias = Callable[[str, Exception], None]
+type Work = Callable[[], Awaitable[None]]
+type Report = Callable[[str, Exception], None]
 
 _log = logging.getLogger(__name__)
 

@@ -1,15 +1,15 @@
 """The types of ASGI, the interface between an HTTP server and an application (https://asgi.readthedocs.io)."""
 
 from collections.abc import Awaitable, Callable, MutableMapping
-from typing import Any, TypeAlias
+from typing import Any
 
-Scope: TypeAlias = MutableMapping[str, Any]
+type Scope = MutableMapping[str, Any]
 """A request: its method, path and headers."""
-Message: TypeAlias = MutableMapping[str, Any]
+type Message = MutableMapping[str, Any]
 """A part of its body or of the answer."""
-Receive: TypeAlias = Callable[[], Awaitable[Message]]
-Send: TypeAlias = Callable[[Message], Awaitable[None]]
-ASGIApp: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
+type Receive = Callable[[], Awaitable[Message]]
+type Send = Callable[[Message], Awaitable[None]]
+type ASGIApp = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 IS_OWN_USER = "weft.is_own_user"
 """In a scope's state, a function that tells whether the client is the server's user or root, on the same machine."""

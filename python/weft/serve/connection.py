@@ -139,7 +139,7 @@ class Connection(HttpToolsProtocol):
         self.transport.abort()
         self._free_requests()
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes) -> None:  # type: ignore[override]  # The event loop passes only bytes.
         """Parse received data, and refuse the request if it is too large."""
         if self._dropped_bytes >= 0:
             self._drop(data)

@@ -18,7 +18,7 @@ def redact_json(body: bytes) -> bytes:
     return _STRING.sub(_redact_string, body) if _SUSPECT.search(body) else body
 
 
-async def redact_parts(parts: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def redact_parts(parts: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Redact a stream whose parts are whole JSON texts or events."""
     async with aclosing(parts):
         async for part in parts:

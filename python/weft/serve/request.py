@@ -77,7 +77,7 @@ class Content(msgspec.Struct, frozen=True):
 class Stream(msgspec.Struct, frozen=True):
     """A streamed reply: its parts are sent until they end, the caller leaves, or it stops reading."""
 
-    parts: AsyncGenerator[bytes, None]
+    parts: AsyncGenerator[bytes]
     media_type: bytes
 
 

@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from string import ascii_lowercase
-from typing import Any, Final, TextIO, TypeVar
+from typing import Any, Final, TextIO
 
 from weft.coordinator.app import Limits
 from weft.coordinator_client.call import build_call
@@ -39,8 +39,6 @@ from weft.testing.network import Network, SimulatedHttp
 from weft.testing.object_store import StockDouble
 from weft.testing.process import Process
 from weft.testing.trace import Trace
-
-T = TypeVar("T")
 
 _SCRATCH: Final = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108 — a folder of our own within it.
 """Simulated disks are files in memory where possible, because their power cuts are simulated too."""
@@ -197,12 +195,12 @@ class Cluster:
         self.programs.append(process)
         return process
 
-    async def ask(self, program: Process, flow: Flow[T]) -> T:
+    async def ask[T](self, program: Process, flow: Flow[T]) -> T:
         """Run a client's flow in a program's process. Raises what the flow raises."""
         http = SimulatedHttp(self.network, program, PLACE)
         return await run_async(flow, http, program.clock, program.chance)
 
-    def do(self, program: Process, work: Coroutine[Any, Any, T]) -> T:
+    def do[T](self, program: Process, work: Coroutine[Any, Any, T]) -> T:
         """Run the simulation until a program has finished some work; returns its result."""
         task = program.spawn(work)
         assert self.loop.run_until(task.done, 300), f"{program.name} is not done after five minutes"

@@ -14,7 +14,7 @@ import os
 import random
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from weft.availability.layer import commit_to
 from weft.availability.server.blob_log import BlobLog
@@ -28,8 +28,6 @@ from weft.testing.clock import ProcessClock
 from weft.testing.loop import SimulatedLoop
 from weft.testing.network import Network
 from weft.testing.process import Process
-
-T = TypeVar("T")
 
 _SYNC_S: Final = 0.002
 _BLOCK_MS: Final = 400
@@ -135,7 +133,7 @@ class _SlowBlobStore(BlobStore):
         self._at_disk = asyncio.Lock()
         self._under_way: Callable[[], object] | None = None
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def _run[T](self, work: Callable[[], T]) -> T:
         async with self._at_disk:
             self._under_way = work
             await asyncio.sleep(self._machine.sync_s)

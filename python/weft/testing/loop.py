@@ -12,12 +12,9 @@ import asyncio
 import heapq
 import random
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 _EXECUTOR_S_MAX: Final = 0.002
 """The longest simulated duration of an executor call: a small file operation."""
@@ -45,7 +42,7 @@ class StuckError(Exception):
     """Nothing is left to run although something is awaited, or callbacks loop without letting time pass."""
 
 
-class NumberedFuture(asyncio.Future[T]):
+class NumberedFuture[T](asyncio.Future[T]):
     """A future with a number as its hash, and an owner."""
 
     def __init__(self, number: int, owner: Owner | None, *, loop: asyncio.AbstractEventLoop) -> None:
@@ -57,14 +54,14 @@ class NumberedFuture(asyncio.Future[T]):
         return self.number
 
 
-class NumberedTask(asyncio.Task[T]):
+class NumberedTask[T](asyncio.Task[T]):
     """A task with a number as its hash, and an owner."""
 
     def __init__(
         self,
         number: int,
         owner: Owner | None,
-        coro: Generator[Any, None, T] | Coroutine[Any, Any, T],
+        coro: Coroutine[Any, Any, T],
         *,
         loop: asyncio.AbstractEventLoop,
         name: object,
@@ -183,7 +180,7 @@ class SimulatedLoop(_Loop):
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 — asyncio's signature.
         """Do nothing: there is no executor."""
 
-    def call_soon(
+    def call_soon[*Ts](
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
         """Run a callback after the earlier ones of its process."""
@@ -191,19 +188,19 @@ class SimulatedLoop(_Loop):
         self._put(handle, OWNER.get() if context is None else context.get(OWNER))
         return handle
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe[*Ts](
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
         """Like `call_soon`, because there is only one thread."""
         return self.call_soon(callback, *args, context=context)
 
-    def call_later(
+    def call_later[*Ts](
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
         """Run a callback after a delay."""
         return self.call_at(self._now_s + max(0.0, delay), callback, *args, context=context)
 
-    def call_at(
+    def call_at[*Ts](
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
         """Run a callback at a time. The seed decides the order of simultaneous ones."""
@@ -217,19 +214,21 @@ class SimulatedLoop(_Loop):
         self._number += 1
         return NumberedFuture(self._number, OWNER.get(), loop=self)
 
-    def create_task(
+    def create_task[T](
         self,
-        coro: Generator[Any, None, T] | Coroutine[Any, Any, T],
+        coro: Coroutine[Any, Any, T],
         *,
         name: object = None,
         context: Context | None = None,
+        eager_start: bool | None = None,
     ) -> asyncio.Task[T]:
         """Create a numbered task, owned by the current process."""
+        assert not eager_start, "a simulated task starts at the loop's next step"
         self._number += 1
         owner = OWNER.get() if context is None else context.get(OWNER)
         return NumberedTask(self._number, owner, coro, loop=self, name=name, context=context)
 
-    def run_in_executor(
+    def run_in_executor[T, *Ts](
         self,
         executor: Any,  # noqa: ARG002
         func: Callable[[*Ts], T],

@@ -160,7 +160,7 @@ class Network:
     @asynccontextmanager
     async def stream(
         self, source: Process, target: str, request: Request, quiet_s: float
-    ) -> AsyncGenerator[AsyncStreamed, None]:
+    ) -> AsyncGenerator[AsyncStreamed]:
         """Send a request and return a streamed answer. Fails after `quiet_s` without a part."""
         exchange = self._begin(source, target, request)
         exchange.pipe = pipe = Pipe()

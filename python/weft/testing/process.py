@@ -8,12 +8,10 @@ import asyncio
 import random
 from collections.abc import Coroutine
 from contextvars import Context, copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 from weft.testing.clock import ProcessClock
 from weft.testing.loop import OWNER, SimulatedLoop
-
-T = TypeVar("T")
 
 
 class Process:
@@ -39,7 +37,7 @@ class Process:
         context.run(OWNER.set, self)
         return context
 
-    def spawn(self, coro: Coroutine[Any, Any, T], name: str | None = None) -> "asyncio.Task[T]":
+    def spawn[T](self, coro: Coroutine[Any, Any, T], name: str | None = None) -> "asyncio.Task[T]":
         """Start a task of this process."""
         return self._loop.create_task(coro, name=name or self.name, context=self.context)
 

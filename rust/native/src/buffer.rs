@@ -15,8 +15,7 @@ use crate::gpu::GpuBuffer;
 /// The code for references to Python objects in a buffer's format.
 const OBJECT: u8 = b'O';
 
-/// A Python function that finds the memory of objects without the buffer protocol: tensors, and regions before Python
-/// 3.12.
+/// A Python function that finds the memory of objects without the buffer protocol, such as tensors.
 static MEMORY_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// Sets that function; only the first call counts.

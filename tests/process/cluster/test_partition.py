@@ -6,7 +6,7 @@ import json
 import threading
 import time
 from collections.abc import Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -16,7 +16,6 @@ from weft.runtime.waiting import wait_for_first
 
 __all__ = ["cloud"]
 
-T = TypeVar("T")
 
 pytestmark = pytest.mark.process
 
@@ -82,7 +81,7 @@ class Link:
         self._server.close()
         await self._end_all()
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(10)
 
 

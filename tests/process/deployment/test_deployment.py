@@ -4,6 +4,7 @@ import base64
 import json
 import ssl
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -31,17 +32,18 @@ exec kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certs --toke
 
 
 def test_image_builds_and_runs(tmp_path: Path) -> None:
-    """The base image is made by debootstrap, so that no registry is needed."""
+    """The base image is made of debootstrap's files and this Python, so that no registry is needed."""
     require("podman")
     require("debootstrap")
     if not list((ROOT / "dist").glob("*.whl")):
         pytest.skip("there is no wheel; `make test-deployment` builds it")
     _, build, start, invite = block("recipes/containers.md", "sh", "make wheel").splitlines()
     prepare = f"""
-        debootstrap --variant=minbase bookworm base >/dev/null
+        debootstrap --variant=minbase --include=ca-certificates,libffi8,libsqlite3-0 bookworm base >/dev/null
+        cp -a {sys.base_prefix}/. base/usr/local/ && chroot base ldconfig
         cp {ssl.get_default_verify_paths().cafile} base/etc/host-cas.pem
         printf '[global]\\ncert = /etc/host-cas.pem\\n' >base/etc/pip.conf
-        tar -C base -c . | podman import - docker.io/library/debian:bookworm-slim
+        tar -C base -c . | podman import - docker.io/library/python:3.15-slim
     """
     with machines(tmp_path, "ada") as (ada,):
         shell = podman_shell(ada.home, [])

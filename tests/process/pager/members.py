@@ -41,7 +41,7 @@ class Member:
         text = self.child.line_with("= ", deadline_s).removeprefix("= ")
         try:
             return ast.literal_eval(text)
-        except (SyntaxError, ValueError):
+        except SyntaxError, ValueError:
             return text
 
     def suspend(self) -> None:

@@ -82,7 +82,7 @@ def main():
             try:
                 while rest:
                     unsent[connection] = rest = rest[connection.send(rest[: 256 << 10]) :]
-            except (BlockingIOError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantWriteError:
                 pass
             except OSError:
                 unsent[connection] = b""

@@ -213,7 +213,7 @@ def test_loaded_library_may_start_a_thread_past_the_wrapper(pool):
 def test_process_that_cannot_enter_the_gate_is_not_paged(pool, tmp_path, obstacle, cause):
     headers = ("asm/prctl.h", "dlfcn.h", "stdlib.h", "string.h", "sys/syscall.h", "unistd.h")
     code = f"int main(void) {{ return {obstacle} || !memset(malloc(64 << 20), 1, 64 << 20); }}"
-    flags = ["-std=gnu11", "-D_GNU_SOURCE", *(f"-include{header}" for header in headers)]
+    flags = ["-std=gnu23", "-D_GNU_SOURCE", *(f"-include{header}" for header in headers)]
     subprocess.run(["cc", *flags, "-xc", "-", "-o", tmp_path / "program"], input=code.encode(), check=True)
     (warning,) = output_of(pool, str(tmp_path / "program"))
     assert all(words in warning for words in ("stays local", cause, REMEDY)), warning

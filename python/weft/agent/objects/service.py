@@ -12,7 +12,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from weft.agent.objects.plan import COPIES_AT_ONCE_MAX, ReplicaFinding, WantedCopy
 from weft.agent.objects.staging import STAGING_SLOTS_MAX, Staging
@@ -32,7 +32,6 @@ _LOOK_MS: Final = 200
 # For copies, one verification and the scrubber.
 _THREADS: Final = COPIES_AT_ONCE_MAX + 2
 Ticket = tuple[int, int, int]
-T = TypeVar("T")
 Pace = Callable[[int], Awaitable[None]]
 """Awaited after each chunk with its size; it may delay the next one to limit the rate."""
 
@@ -222,7 +221,7 @@ class NativeStock:
             for index in range(chunk_count(size_bytes)):
                 await pace(await self._in_thread(lambda: self._store.check_chunk(object_hash, index, whole)))  # noqa: B023 — awaited before the next.
             await self._in_thread(lambda: self._store.check_whole(object_hash, whole))
-        except (ObjectCorrupt, ObjectNotFound):
+        except ObjectCorrupt, ObjectNotFound:
             await self._in_thread(lambda: self._store.discard(object_hash))
             raise
 
@@ -272,5 +271,5 @@ class NativeStock:
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(lambda: self._found(finding))
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await self._loop.run_in_executor(self._threads, work)

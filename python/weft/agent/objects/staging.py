@@ -5,10 +5,8 @@ the previous grant is revoked before the next one is given. Memory for a slot is
 so a node that never transfers an object uses none.
 """
 
-from collections.abc import Callable
+from collections.abc import Buffer, Callable
 from typing import Final, Protocol
-
-from typing_extensions import Buffer
 
 from weft.model.errors import Busy
 from weft.model.object import CHUNK_BYTES

@@ -12,7 +12,7 @@ import hashlib
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from weft.agent.objects.staging import Slot, Staging
 from weft.agent.objects.store import IncomingObject, Store
@@ -40,7 +40,6 @@ from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size
 STAGING_WAITING_MAX: Final = 256
 """Requests that may wait for a free slot. None waits longer than a transfer may take."""
 
-ReplyTo = TypeVar("ReplyTo")
 
 _FULL: Final = "all staging slots of this node are in use, and the queue is full; try again"
 
@@ -62,7 +61,7 @@ class _Transfer:
         self.lock = threading.Lock()
 
 
-class Waiting(NamedTuple, Generic[ReplyTo]):
+class Waiting[ReplyTo](NamedTuple):
     """A request that waits for a slot."""
 
     sender: str
@@ -71,7 +70,7 @@ class Waiting(NamedTuple, Generic[ReplyTo]):
     since_ms: int
 
 
-class Transfers(Generic[ReplyTo]):
+class Transfers[ReplyTo]:
     """The transfers of one node. `reply_to` identifies the request for the caller, which needs it for late answers.
 
     `stored` is called for every object that was received and verified, and `found_corrupt` for every damaged one that a

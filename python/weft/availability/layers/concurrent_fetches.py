@@ -2,18 +2,16 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from weft.availability.layer import Commitment, Kept
 from weft.model.errors import BlobDamaged, BlobMissing
-
-T = TypeVar("T")
 
 _GETS_AT_ONCE: Final = 8
 """Blobs fetched at the same time: enough to use the link fully, and at most 16 MiB in memory."""
 
 
-async def gather_all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def gather_all[T](work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Return the results in order. The first failure cancels the others, and is raised when they have ended."""
     tasks = [asyncio.ensure_future(one) for one in work]
     try:
@@ -47,7 +45,7 @@ async def fetch_listed(blobs: Sequence[Listed]) -> tuple[list[Kept], list[Commit
         async with limit:
             try:
                 return Kept(blob.commitment, blob.height, await blob.get())
-            except (BlobDamaged, BlobMissing):
+            except BlobDamaged, BlobMissing:
                 return blob.commitment
 
     found = await gather_all([fetch(blob) for blob in blobs])

@@ -6,14 +6,11 @@ outcome goes to the caller, which decides whether to put the blob again. Refusal
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from weft.availability.layer import UNREAD, Commitment, Cursor, Layer, Receipt, Scan
 from weft.availability.wrapped_layer import WrappedLayer
 from weft.model.errors import LayerFailed, LayerUnknown
 from weft.runtime.interfaces import Clock
-
-T = TypeVar("T")
 
 
 class RetryingLayer(WrappedLayer):
@@ -47,7 +44,7 @@ class RetryingLayer(WrappedLayer):
         """Return the blobs after a cursor."""
         return await self._try(lambda: self._layer.scan(after, count_max))
 
-    async def _try(self, verb: Callable[[], Awaitable[T]]) -> T:
+    async def _try[T](self, verb: Callable[[], Awaitable[T]]) -> T:
         ends_at_ms = self._clock.monotonic_ms() + self._timeout_ms
         delay_ms = self._retry_delay_ms
         for left in reversed(range(self._retry_count + 1)):

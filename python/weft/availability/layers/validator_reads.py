@@ -6,15 +6,13 @@ is reported missing, or a list counts as complete.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from weft.availability.layer import LAYER_SLOW_MS, Commitment
 from weft.availability.layers.concurrent_fetches import end_all
 from weft.availability.layers.merged_listing import Places, Stretch, sign_of
 from weft.availability.layers.validator import Validator
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
-
-T = TypeVar("T")
 
 
 class QuorumReader:
@@ -94,7 +92,7 @@ class QuorumReader:
             raise BlobDamaged(_sentences(damaged), layer=self._layer, commitment=commitment)
         raise self._missing(commitment)
 
-    async def _ask_enough(
+    async def _ask_enough[T](
         self, ask: Callable[[Validator], Awaitable[tuple[Any, T]]], *, wait_for_others_ms: int
     ) -> list[T]:
         """The validators' answers, one for each key. Raises `LayerFailed` when too few answer."""

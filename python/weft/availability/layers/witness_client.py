@@ -6,7 +6,7 @@ happened (`LayerFailed`). If the answer was lost, or the server does not know th
 """
 
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -27,7 +27,6 @@ from weft.model.errors import (
 )
 from weft.runtime.interfaces import Answer, Http
 
-T = TypeVar("T")
 _LIST_LINE_BYTES: Final = 256
 _CONTROL_BYTES_MAX: Final = LAYER_LIST_MAX * _LIST_LINE_BYTES
 """The largest answer that is not a blob: a full page of the list."""
@@ -122,7 +121,7 @@ class BlobServer:
             answer_bytes_max=max(LAYER_BLOB_BYTES_MAX, _CONTROL_BYTES_MAX),
         )
 
-    def _decode(self, answer: Answer, kind: type[T], what: str) -> T:
+    def _decode[T](self, answer: Answer, kind: type[T], what: str) -> T:
         try:
             return msgspec.json.decode(answer.body, type=kind)
         except UNDECODABLE as error:

@@ -4,15 +4,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from weft.availability.server.blob_log import BlobEntry, BlobLog, NewBlob
 from weft.model.errors import Busy, LayerUnknown, ShuttingDown, WeftError
 
 WITNESS_WAITING_MAX: Final = 64
 """Blobs received and not yet on disk, 128 MB in the worst case."""
-
-T = TypeVar("T")
 
 
 class BlobStore:
@@ -72,7 +70,7 @@ class BlobStore:
         finally:
             self._writing = None
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def _run[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
 

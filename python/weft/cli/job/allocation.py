@@ -67,7 +67,7 @@ def expand_hosts(hosts: str) -> Iterator[str]:
             raise _bad_list(hosts)
         choices = [[str(number).zfill(width) for numbers, width in one for number in numbers] for one in spans]
         for chosen in itertools.product(*choices):
-            yield parts[0] + "".join(map(str.__add__, chosen, parts[2::2]))
+            yield parts[0] + "".join(map(str.__add__, chosen, parts[2::2], strict=True))
 
 
 def expand_counts(counts: str) -> list[int]:
@@ -149,5 +149,5 @@ def _ask(env: Mapping[str, str], *command: str) -> str:
             timeout=_ASK_S,
             check=False,
         ).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""

@@ -70,7 +70,7 @@ def explaining_system_failures() -> Iterator[None]:
     threading.excepthook = report
     try:
         yield
-    except (SystemExit, KeyboardInterrupt):
+    except SystemExit, KeyboardInterrupt:
         raise
     except BaseException as error:  # A panic in Rust is no `Exception`.
         if (description := describe_system_failure(error)) is None:

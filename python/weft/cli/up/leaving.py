@@ -48,7 +48,7 @@ def keep_region_memory(pid: int, node_id: str, settings: config.MachineSettings)
             except BaseException:
                 _resume(client, node_id)
                 raise
-        except (NodeNotFound, ClusterNotFound):
+        except NodeNotFound, ClusterNotFound:
             return  # Its memory belongs to no region any more.
         except WeftError as error:
             if _has_extents(pid):

@@ -136,7 +136,7 @@ def _read_record(path: Path) -> _Record | None:
     try:
         with path.open("rb") as file:
             return decode_json(file.read(_RECORD_BYTES_MAX), _Record)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

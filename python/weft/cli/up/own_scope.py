@@ -24,7 +24,7 @@ def in_own_scope(cgroups: Path = Path("/proc/self/cgroup")) -> tuple[str, ...]:
     for words in ((*_SCOPE, "--property=OOMPolicy=continue", "--"), (*_SCOPE, "--")):
         try:
             tried = subprocess.run([*words, "true"], capture_output=True, timeout=_TRY_S, check=False)  # noqa: S603
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return ()
         if tried.returncode == 0:
             return words

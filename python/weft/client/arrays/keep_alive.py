@@ -40,7 +40,7 @@ class KeepAlive:
 def _renew(session: Session, name: str, attachment_id: str) -> float | None:
     try:
         session.ask(session.coordinator.renew(name, attachment_id))
-    except (AttachmentNotFound, RegionNotFound):
+    except AttachmentNotFound, RegionNotFound:
         return None
     except WeftError as failure:
         _log.info("the lease of array %r could not be renewed yet: %s", name, failure)
@@ -55,7 +55,7 @@ def _release(
     renewal.stop()
     try:
         session.ask(session.coordinator.detach(name, attachment_id, RELEASE_PATIENCE_S))
-    except (AttachmentNotFound, RegionNotFound):
+    except AttachmentNotFound, RegionNotFound:
         pass
     except WeftError as failure:
         _log.info("the lease of array %r could not be released and will expire: %s", name, failure)

@@ -10,7 +10,6 @@ from types import CodeType, FrameType
 from typing import Final
 
 _STORES: Final = frozenset({"STORE_SUBSCR", "STORE_SLICE", "STORE_ATTR"})
-_LOADS: Final = frozenset({"LOAD_METHOD", "LOAD_ATTR"})
 _IN_PLACE_METHODS: Final = frozenset({"fill", "partition", "put", "setfield", "sort"})
 _KNOWN_MAX: Final = 1_024
 
@@ -36,14 +35,12 @@ def _written_offsets(code: CodeType) -> frozenset[int]:
     """The offsets of the instructions whose result is the base of an assignment's target, or of an in-place method."""
     target_ends: dict[tuple[int | None, int | None], tuple[int, int]] = {}
     receivers: set[int] = set()
-    # Once Python 3.11 has optimized a call, PRECALL makes it instead of the CALL that follows. They count as one.
-    instructions = [one for before, one in pairwise(dis.get_instructions(code)) if before.opname != "PRECALL"]
-    for before, one in pairwise(instructions):
+    for before, one in pairwise(dis.get_instructions(code)):
         if (at := one.positions) is None or at.end_lineno is None or at.end_col_offset is None:
             continue
         if one.opname in _STORES:
             target_ends[at.lineno, at.col_offset] = at.end_lineno, at.end_col_offset
-        elif one.opname in _LOADS and one.argval in _IN_PLACE_METHODS:
+        elif one.opname == "LOAD_ATTR" and one.argval in _IN_PLACE_METHODS:
             receivers.update(range(before.offset, one.offset, 2))
     return frozenset(receivers) | {
         2 * number

@@ -66,7 +66,7 @@ def find_or_create_array(
         try:
             info = session.ask(session.coordinator.ready_region(name))
             break
-        except (RegionNotFound, RegionNotReady):
+        except RegionNotFound, RegionNotReady:
             # Another process is creating it, and plans it again.
             if not attempts_left:
                 raise

@@ -16,7 +16,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from email.utils import mktime_tz, parsedate_tz
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 from urllib.parse import quote, unquote
 
 from weft.client.datasets.source import (
@@ -32,8 +32,6 @@ from weft.client.datasets.source import (
 from weft.client.datasets.url_source import NAMES_THIS_HOST, UrlSource
 from weft.client.regions import forked_children
 from weft.model.url_redaction import redact
-
-T = TypeVar("T")
 
 _SELECTS_CONTENT: Final = ("auth", "base_url", "cookies", "data", "headers", "json", "params", "proxy")
 _ERROR_NUMBERS: Final = {401: errno.EACCES, 403: errno.EACCES, 404: errno.ENOENT}
@@ -92,7 +90,7 @@ class HttpSource(UrlSource):
                 return response
         return self.request("GET", url, skip_body)
 
-    def request(self, method: str, url: str, receive: Callable[[Any], Awaitable[T]], **headers: str) -> T:
+    def request[T](self, method: str, url: str, receive: Callable[[Any], Awaitable[T]], **headers: str) -> T:
         """Send a request, within the session's timeout. Raises FileNotFoundError only for status 404."""
         system = self.filesystem
         headers = {**(system.kwargs.get("headers") or {}), "Accept-Encoding": "identity", **headers}

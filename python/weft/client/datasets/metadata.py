@@ -95,7 +95,7 @@ class Metadata:
             return None
         try:
             return self.listing(folder) if math.isinf(self._ttl_s) else self._local("list", folder)
-        except (PermissionError, Uncacheable):
+        except PermissionError, Uncacheable:
             return None
 
     def _shared(self, kind: str, path: str) -> Listing:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import groupby
-from typing import Final, TypeVar
+from typing import Final
 
 from weft.client.cache_link import CacheLink
 from weft.client.periodic import PeriodicTasks
@@ -20,8 +20,6 @@ from weft.client.regions import forked_children
 from weft.client.session import Session
 from weft.dataplane import CacheClient
 from weft.model.errors import InvalidField, WeftError
-
-T = TypeVar("T")
 
 _PATIENCE_MS: Final = 3_000
 """Far longer than for other caches: a busy lender still answers sooner than the source does to every host."""
@@ -132,7 +130,7 @@ class SharedStore:
             raise
         del self._claims[token]
 
-    def _call(self, request: Callable[[CacheClient], T], without_cache: T) -> T:
+    def _call[T](self, request: Callable[[CacheClient], T], without_cache: T) -> T:
         if self._link is not None:
             with suppress(WeftError):
                 return self._link.call(request)

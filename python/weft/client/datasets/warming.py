@@ -5,12 +5,10 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from pathlib import PurePath
-from typing import TypeVar
 
 from weft.client.datasets.dataset import Dataset
 from weft.client.datasets.file_version import BLOCK_BYTES, FileVersion, VersionChanged
 
-T = TypeVar("T")
 Failed = Callable[[str, OSError], object]
 
 _PART_BLOCKS = 16
@@ -83,7 +81,7 @@ class _File:
                     self._version.close()
 
 
-def _in_threads(
+def _in_threads[T](
     function: Callable[..., T], calls: Iterator[tuple[object, ...]], threads: int, failed: Failed
 ) -> Iterator[T]:
     """The results of the calls that succeed, in any order. The first argument of each is a path."""

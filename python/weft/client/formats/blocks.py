@@ -5,12 +5,11 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import cycle, product
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-T = TypeVar("T")
 Shape = tuple[int, ...]
 Index = tuple[slice, ...]
 Block = tuple[Index, NDArray[Any]]
@@ -84,7 +83,7 @@ def read_blocks(
         yield index, into
 
 
-def prefetched(items: Iterable[T]) -> Generator[T, None, None]:
+def prefetched[T](items: Iterable[T]) -> Generator[T]:
     """The same items. A thread produces each while the caller uses the one before. Close it after an error."""
     wrapped = ((item,) for item in items)
     with ThreadPoolExecutor(1, "weft-prefetch") as thread:

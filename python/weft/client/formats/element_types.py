@@ -7,11 +7,9 @@ NumPy understands once that package is imported.
 import ast
 import re
 import sys
-from collections.abc import Callable
-from contextlib import suppress
 from importlib import import_module
 from tokenize import TokenError
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 from numpy.lib.format import descr_to_dtype, dtype_to_descr
@@ -31,8 +29,6 @@ BAD_LITERAL: Final = (
 )
 """What NumPy and `ast` raise for a bad header. Python's parser reports deep nesting as a MemoryError."""
 _ML_NAME: Final = r"bfloat16|float[468]_e\w+|u?int[124]"
-_PARSE_RETRIES: Final = 8
-_T = TypeVar("_T")
 
 
 def descr_of(dtype: np.dtype[Any]) -> str:
@@ -85,23 +81,12 @@ def dtype_of(descr: str) -> np.dtype[Any]:
     """The dtype of a stored literal. Raises BadArgument if there is none, or if its elements would be addresses."""
     import_types_in(f"'descr': {descr}")
     try:
-        dtype: np.dtype[Any] = descr_to_dtype(parse_with_retries(lambda: ast.literal_eval(descr)))
+        dtype: np.dtype[Any] = descr_to_dtype(ast.literal_eval(descr))
     except BAD_LITERAL as error:
         raise BadArgument(f"{descr} is not a dtype of this version of NumPy: {error}") from None
     if dtype.hasobject:
         raise BadArgument(f"dtype {descr} holds references to Python objects, and is not read from the pool")
     return dtype
-
-
-def parse_with_retries(parse: Callable[[], _T]) -> _T:
-    """Call a function that uses `ast`, which in some releases of CPython fails if another thread uses it (gh-106905).
-
-    A lock would not exclude the program's own threads.
-    """
-    for _ in range(_PARSE_RETRIES):
-        with suppress(SystemError):
-            return parse()
-    return parse()
 
 
 def is_ml_type(dtype: np.dtype[Any]) -> bool:

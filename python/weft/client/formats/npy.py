@@ -24,7 +24,7 @@ from weft.client.formats.blocks import (
     prefetched,
     read_blocks,
 )
-from weft.client.formats.element_types import BAD_LITERAL, descr_of, import_types_in, parse_with_retries
+from weft.client.formats.element_types import BAD_LITERAL, descr_of, import_types_in
 from weft.client.formats.location import WriteOnlyFile, check_shape, check_size, read_bytes, read_exactly
 from weft.client.objects.file_target import Write
 from weft.model.array import ArrayDescription
@@ -69,9 +69,7 @@ def read_header(file: BinaryIO) -> tuple[Shape, bool, np.dtype[Any]]:
     escaped = text.encode("ascii", "backslashreplace")
     header = len(escaped).to_bytes(4, "little") + escaped
     try:
-        shape, is_fortran, dtype = parse_with_retries(
-            lambda: read_array_header_2_0(io.BytesIO(header), max_header_size=len(escaped))
-        )
+        shape, is_fortran, dtype = read_array_header_2_0(io.BytesIO(header), max_header_size=len(escaped))
     except BAD_LITERAL as error:
         raise ValueError(f"its .npy header is invalid ({error}); copy it again") from None
     if dtype.hasobject:

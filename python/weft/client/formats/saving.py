@@ -1,11 +1,9 @@
 """Chooses the format of a new file by its suffix."""
 
-from collections.abc import Callable
+from collections.abc import Buffer, Callable
 from dataclasses import replace
 from pathlib import PurePosixPath
 from typing import Final
-
-from typing_extensions import Buffer
 
 from weft.client.formats.blocks import BlockSource
 from weft.client.formats.element_types import numpy_dtype

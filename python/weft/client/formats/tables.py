@@ -212,5 +212,5 @@ def _slices(rows: Any, size_bytes: int) -> Iterator[Any]:
 def _size_bytes(batch: Any) -> int:
     try:
         return int(batch.nbytes)
-    except (pa.ArrowTypeError, pa.ArrowNotImplementedError):  # For views, in earlier versions.
+    except pa.ArrowTypeError, pa.ArrowNotImplementedError:  # For views, in earlier versions.
         return int(batch.get_total_buffer_size())

@@ -13,12 +13,10 @@ import errno
 import os
 import stat
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Buffer, Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
-
-from typing_extensions import Buffer
 
 from weft.client.objects.temporary_files import full_disk_explained, temporary_file
 from weft.model.decoding import decode_count

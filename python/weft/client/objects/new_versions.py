@@ -58,7 +58,7 @@ class NewVersions:
                 return self._append_to(current, descriptor, offset)
             except ObjectReplaced:
                 pass
-            except (ObjectNotFound, ObjectUnavailable):
+            except ObjectNotFound, ObjectUnavailable:
                 # A version may be deleted as soon as it is replaced.
                 if self._current() == current:
                     raise

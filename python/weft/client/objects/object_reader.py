@@ -3,10 +3,8 @@
 import io
 import os
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Buffer, Callable
 from typing import Final
-
-from typing_extensions import Buffer
 
 from weft.model.errors import BadArgument
 from weft.model.object import CHUNK_BYTES

@@ -19,7 +19,7 @@ import random
 import secrets
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -67,8 +67,6 @@ from weft.model.errors import (
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size
 from weft.model.object_name import OWN_FOLDER, parse_object_name
 from weft.model.remedy import MTU_REMEDY
-
-T = TypeVar("T")
 
 _TARGETS_AT_ONCE: Final = 8
 """Threads of one put; each keeps a chunk in memory."""
@@ -252,7 +250,7 @@ class Objects:
         coordinator, object_hash = self._session.coordinator, without_scheme(object_hash)
         try:
             self._session.ask(coordinator.unname_object(parse_object_name(object_hash), with_object=True))
-        except (InvalidField, NotFound):
+        except InvalidField, NotFound:
             name = whole_hash(object_hash)
         else:
             return
@@ -316,7 +314,7 @@ class Objects:
             found, lambda holder, errand: holder.get(ObjectHash(found.hash), found.size, open_sink(), errand)
         )
 
-    def _from_any_holder(self, found: ObjectInfo, work: Callable[[Holder, int], T]) -> T:
+    def _from_any_holder[T](self, found: ObjectInfo, work: Callable[[Holder, int], T]) -> T:
         """The result of the first holder with which the work succeeds."""
         object_hash = ObjectHash(found.hash)
         connector = self._session.connector()
@@ -364,7 +362,7 @@ def _check_unchanged(object_hash: ObjectHash, size_bytes: int, source: Source) -
         raise BadArgument("the content changed during the put; put it again when nothing writes to it")
 
 
-def _with_holder(connector: Connector, node_id: str, work: Callable[[Holder, int], T]) -> T:
+def _with_holder[T](connector: Connector, node_id: str, work: Callable[[Holder, int], T]) -> T:
     errand = secrets.randbits(_ERRAND_BITS)
 
     def attempt() -> T:

@@ -12,7 +12,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec import structs
 
@@ -46,7 +46,6 @@ from weft.model.errors import (
 )
 from weft.model.version import VERSION
 
-T = TypeVar("T")
 Ranges = tuple[int, list[object], int]
 """A base offset, axes, and the bytes of each run: `Selection` in `rust/transport/src/array/selection.rs`."""
 
@@ -192,10 +191,10 @@ class ArrayLink:
         with self._lock:
             return self._ask().granted
 
-    def _run(self, operation: Callable[[ArrayChannel, _Access], T], *, writes: bool = False) -> T:
+    def _run[T](self, operation: Callable[[ArrayChannel, _Access], T], *, writes: bool = False) -> T:
         return wait_out(self._session.outage_timeout_s, lambda: self._attempt(operation, writes), _lacks_coordinator)
 
-    def _attempt(self, operation: Callable[[ArrayChannel, _Access], T], writes: bool) -> T:
+    def _attempt[T](self, operation: Callable[[ArrayChannel, _Access], T], writes: bool) -> T:
         self._session.follow_secret()
         try:
             channel = self._idle.pop()

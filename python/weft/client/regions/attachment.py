@@ -29,8 +29,9 @@ from weft.model.errors import BadArgument, WeftError
 from weft.model.sizes import parse_size
 
 if TYPE_CHECKING:
+    from collections.abc import Buffer
+
     from numpy.typing import DTypeLike, NDArray
-    from typing_extensions import Buffer
 
 _log = logging.getLogger(__name__)
 
@@ -114,7 +115,7 @@ class Attachment:
         return self._memory.__buffer__(flags)
 
     def __array__(self, dtype: "DTypeLike | None" = None, copy: bool | None = None) -> "NDArray[Any]":
-        """For `numpy.asarray`, which does not see the buffer on Python 3.11."""
+        """For libraries that recognize arrays by this method."""
         return self._memory.__array__(dtype, copy)
 
     def numpy(

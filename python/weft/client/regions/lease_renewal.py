@@ -7,15 +7,13 @@ import logging
 import time
 import weakref
 from collections.abc import Callable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from weft.client.periodic import PeriodicTasks
 from weft.client.regions.leased_memory import FollowedMemory
 from weft.client.regions.region_transports import Lender
 from weft.dataplane import RegionMemory
 from weft.model.errors import AttachmentNotFound, WeftError
-
-T = TypeVar("T")
 
 LEASE_RENEW_MS: Final = 600_000
 """How often a program renews an attachment's lease. The lease lasts an hour, so five renewals may be lost."""
@@ -82,7 +80,7 @@ def flush_with_failover(
     )
 
 
-def with_failover(memory: FollowedMemory, lease: Lease, transfer: Callable[[], T]) -> T:
+def with_failover[T](memory: FollowedMemory, lease: Lease, transfer: Callable[[], T]) -> T:
     """Run a transfer, and repeat it after a failure that a new grant, address or layout can fix.
 
     What if extents move meanwhile? The thread that follows the layout may take the new one before this thread

@@ -7,7 +7,7 @@ import secrets
 import socket
 import weakref
 from collections.abc import Callable
-from typing import Final, Literal, Self, TypeVar, get_args
+from typing import Final, Literal, Self, get_args
 
 from msgspec import Struct
 
@@ -43,7 +43,6 @@ from weft.model.region import SALVAGE_TORN
 from weft.model.sizes import format_size, parse_size
 
 Mode = Literal["read", "exclusive", "private"]
-Answer = TypeVar("Answer")
 
 _log: Final = logging.getLogger(__name__)
 
@@ -339,7 +338,9 @@ class Region(FixedAttributes):
                     return kept
         return None
 
-    def _ask_without_dead_holders(self, flow: Callable[[], Flow[Answer]], *, ends_descendants: bool = False) -> Answer:
+    def _ask_without_dead_holders[Answer](
+        self, flow: Callable[[], Flow[Answer]], *, ends_descendants: bool = False
+    ) -> Answer:
         """Send the request. On a conflict, detach processes that died on this machine and send it again.
 
         With `ends_descendants`, also close what this process has detached and its children still have: idle workers
@@ -347,7 +348,7 @@ class Region(FixedAttributes):
         """
         try:
             return self._session.ask(flow())
-        except (AttachmentConflict, RegionInUse):
+        except AttachmentConflict, RegionInUse:
             dead = [
                 held
                 for held in self.refresh().info.attachments

@@ -8,7 +8,6 @@ without a node the next program here does, when memory is short.
 import contextlib
 import os
 from collections.abc import Callable, Collection
-from typing import TypeVar
 
 from weft import config
 from weft.client.regions.holder_lock import all_abandoned, forget, region_key
@@ -18,10 +17,8 @@ from weft.coordinator_client.coordinator_api import CoordinatorApi
 from weft.coordinator_client.flow import Flow
 from weft.model.errors import AttachmentNotFound, CapacityExceeded, RegionNotFound, TimedOut
 
-Answer = TypeVar("Answer")
 
-
-def with_room(session: Session, plan: Callable[[], Answer]) -> Answer:
+def with_room[Answer](session: Session, plan: Callable[[], Answer]) -> Answer:
     """Plan a region. If there is no room, free the memory of killed programs and plan it again.
 
     The coordinator advises to lend more with `weft node`, which is not what people of a machine with `weft up` typed.

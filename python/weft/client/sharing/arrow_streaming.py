@@ -77,7 +77,7 @@ def _streams(source: TableSource) -> Iterator[tuple[int, list[list[Any]]]]:
     schemas = [source.schema, *(pa.schema([("", field.type)]) for field in source.schema)]
     streams: list[list[Any]] = [[] for _ in schemas]
     sinks = [pa.PythonFile(WriteOnlyFile(pieces.append), mode="w") for pieces in streams]
-    writers = list(map(pa.ipc.new_stream, sinks, schemas))
+    writers = list(map(pa.ipc.new_stream, sinks, schemas, strict=True))
     for chunk in source.chunks():
         for writer, column in zip(writers[1:], chunk.columns, strict=True):
             writer.write_table(compacted(pa.table({"": column}), prunes=False))

@@ -53,7 +53,7 @@ def open_shared(session: Session, name: str, local: int | str | None, *, copy: b
             else:
                 content = paged_view(session, region, "read", _BYTE, (region.size_bytes,), local)
             break
-        except (RegionNotFound, RegionNotReady):
+        except RegionNotFound, RegionNotReady:
             if attempt + 1 == _OPENINGS_MAX or find_shared(session, name).name == region.name:
                 raise
 

@@ -297,7 +297,7 @@ class Member(Closeable):
     def _beat(self, wait_ms: int) -> None:
         try:
             reply = self._session.ask(self._coordinator.beat(self.name, self._body(wait_ms), _PATIENCE_S))
-        except (NodeNotFound, ClusterNotFound):
+        except NodeNotFound, ClusterNotFound:
             if not self._stopped.wait(_PAUSE_FIRST_S):
                 # The node was removed, or the coordinator lost its log: register again.
                 self._register()

@@ -130,7 +130,7 @@ class ChainApplication:
             return "it has no request, or one that is forged or repeated"
         try:
             at_ms, last_ms = _head_decoder.decode(block[0]).marks.at_ms, self._writer.marks.at_ms
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return "its head is malformed"
         if not is_committed and not last_ms <= at_ms <= max(last_ms, self._clock.now_ms() + AHEAD_MS_MAX):
             return "its time is before the last block's, or ahead of this member's clock"

@@ -6,7 +6,7 @@ without any of the rules here.
 
 import re
 from collections.abc import Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -38,7 +38,7 @@ _REQUEST_ID: Final = re.compile(r"[A-Za-z0-9_.:-]{1,512}")
 _command_decoder: Final = msgspec.msgpack.Decoder(commands.Command)
 _entries_decoder: Final = msgspec.msgpack.Decoder(list[Entry])
 
-Outcome: TypeAlias = CommandResult | WeftError
+type Outcome = CommandResult | WeftError
 
 
 class MemberMarks(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -119,7 +119,7 @@ class ChainCache:
             body = content[_FRAME.size :][:length]
             verify(self._key.public, Domain.CHAIN, body, signature)
             checkpoint = msgspec.msgpack.decode(body, type=Checkpoint)
-        except (OSError, struct.error, BadSignature, msgspec.DecodeError):
+        except OSError, struct.error, BadSignature, msgspec.DecodeError:
             return None
         return checkpoint if checkpoint.chain == self._chain.chain_id else None
 

@@ -5,7 +5,7 @@ Making a key needs an answer from every member, since each gets a share. Signing
 
 import asyncio
 from collections.abc import Coroutine, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -30,8 +30,6 @@ from weft.model.ids import ClusterId
 from weft.model.receipt import THRESHOLD_MIN, Committee, Member
 from weft.receipts.verification import check_handover, handover_statement
 from weft.runtime.interfaces import Random
-
-T = TypeVar("T", bound=Reply)
 
 _SUCCESSOR: Final = "successor"
 KEY_MS_MAX: Final = 5_000
@@ -118,7 +116,7 @@ class Founder:
         group_key, public_shares = keys.pop()
         return msgspec.structs.replace(draft, group_key=group_key, public_shares=public_shares)
 
-    async def _ask_all(
+    async def _ask_all[T: Reply](
         self, committee: Committee, requests: Mapping[int, Request], kind: type[T]
     ) -> dict[int, tuple[T, bytes]]:
         answers = await _all_or_none(
@@ -132,11 +130,7 @@ class Founder:
         return found
 
 
-Name = TypeVar("Name")
-Result = TypeVar("Result")
-
-
-async def _all_or_none(asked: Mapping[Name, Coroutine[Any, Any, Result]]) -> dict[Name, Result]:
+async def _all_or_none[Name, Result](asked: Mapping[Name, Coroutine[Any, Any, Result]]) -> dict[Name, Result]:
     """Await all at the same time; cancels the others and raises when one fails."""
     tasks = {name: asyncio.ensure_future(one) for name, one in asked.items()}
     try:

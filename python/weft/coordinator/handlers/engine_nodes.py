@@ -6,7 +6,7 @@ The home profile has no registry of nodes: every route answers with an error tha
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -54,8 +54,6 @@ _COUNTED_AS: Final = {
     "deregister_pool_node": "deregistration",
 }
 
-Reply = TypeVar("Reply")
-
 
 class _Named(msgspec.Struct, frozen=True):
     """The only field of a body that a refusal needs."""
@@ -63,10 +61,10 @@ class _Named(msgspec.Struct, frozen=True):
     node_id: str | None = None
 
 
-Answering = Callable[["PoolNodeHandlers", Call], Awaitable[Reply]]
+type Answering[Reply] = Callable[["PoolNodeHandlers", Call], Awaitable[Reply]]
 
 
-def _counted(operation: str) -> Callable[[Answering[Reply]], Answering[Reply]]:
+def _counted[Reply](operation: str) -> Callable[[Answering[Reply]], Answering[Reply]]:
     """Make a decorator that counts the outcome of each call of an operation."""
 
     def wrap(answer: Answering[Reply]) -> Answering[Reply]:

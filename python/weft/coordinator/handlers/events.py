@@ -110,7 +110,7 @@ class EventHandlers:
                 **{"from": since.position, "oldest": oldest},
             )
 
-    async def _follow(self, since: Cursor, follow: bool) -> AsyncGenerator[bytes, None]:
+    async def _follow(self, since: Cursor, follow: bool) -> AsyncGenerator[bytes]:
         """Yield every event after a place; with `follow`, future ones too."""
         end = self._position()
         after = since.position if since.event is None else Position(since.position - 1)

@@ -155,7 +155,7 @@ class OverviewHandlers:
         self._draining = True
         self._release()
 
-    async def _follow(self) -> AsyncGenerator[bytes, None]:
+    async def _follow(self) -> AsyncGenerator[bytes]:
         self._viewers += 1
         try:
             if self._ticking is None:

@@ -229,7 +229,7 @@ class JobHandlers:
         """
         try:
             job = self._reserve(body, strategy, pools)
-        except (ModelNotAvailable, PoolUnavailable):
+        except ModelNotAvailable, PoolUnavailable:
             if not self._may_use_default_pool(body):
                 raise
             job = self._jobs.keep_fixed(self._mint(), DEFAULT_POOL_ID, DEFAULT_REPLICA_ID)

@@ -1,13 +1,13 @@
 """Says which nodes cannot reach each other, why, and which port to open."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from weft.api.heartbeat import HANDSHAKE_FAILED, UnreachablePeer
 from weft.model.ids import NodeId
 from weft.model.remedy import MTU_REMEDY
 
-Failures: TypeAlias = Mapping[tuple[NodeId, NodeId], UnreachablePeer]
+type Failures = Mapping[tuple[NodeId, NodeId], UnreachablePeer]
 """What each node said about each peer that it could not reach."""
 _NAMED_MAX: Final = 3
 """Nodes named in a sentence."""

@@ -15,7 +15,7 @@ import shutil
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from types import MappingProxyType
-from typing import Final, ParamSpec
+from typing import Final
 
 import msgspec
 
@@ -56,7 +56,6 @@ from weft.receipts import SigningKey
 from weft.runtime.closing import closing
 from weft.runtime.files import sync_directory
 
-P = ParamSpec("P")
 SHARED_LOCK: Final = "coordinator.lock"
 """A coordinator with a shared journal locks this file in its data directory, and one with SQLite locks the journal."""
 PROGRESS_MS: Final = 1_000
@@ -329,7 +328,7 @@ def with_end(report: OnProgress, end: Position) -> OnProgress:
     return lambda progress: report(msgspec.structs.replace(progress, end=end))
 
 
-def throttled(say: Callable[P, object], monotonic_ms: Callable[[], int]) -> Callable[P, None]:
+def throttled[**P](say: Callable[P, object], monotonic_ms: Callable[[], int]) -> Callable[P, None]:
     """Make a callback that calls `say` at most once per second."""
     said_ms = monotonic_ms()
 

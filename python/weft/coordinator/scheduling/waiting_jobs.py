@@ -107,7 +107,7 @@ class AdmissionQueue:
                     continue
                 try:
                     waiting.answer.set_result(waiting.place(node_id))
-                except (PoolUnavailable, NodeUnavailable, ModelNotAvailable):
+                except PoolUnavailable, NodeUnavailable, ModelNotAvailable:
                     # The node cannot take this job; another one may.
                     continue
 

@@ -179,7 +179,7 @@ class LeaderElection:
                 return
             if (self._has_ended(sign) and not merged) or not self._is_fresh(now_ms):
                 await self._begin()
-        except (JournalDamaged, JournalTrimmed):
+        except JournalDamaged, JournalTrimmed:
             raise
         except JournalFailed as error:
             if self._seen_ms is not None:
@@ -205,7 +205,7 @@ class LeaderElection:
         """Append the term's first batch. If the journal does not take it, a later call tries again."""
         try:
             return await self._writer.begin_term(self._name, self._address, self._lease_holds)
-        except (JournalDamaged, JournalTrimmed):
+        except JournalDamaged, JournalTrimmed:
             raise
         except JournalFailed as error:
             self._writer.hold_back(f"the journal does not accept a new term: {error.message}")
@@ -215,7 +215,7 @@ class LeaderElection:
         """Whether the log is known to be complete, and not half filled by a rebuild. Only then may a term begin."""
         try:
             await check_filled(self._journal, await read_filling(self._journal))
-        except (JournalDamaged, JournalTrimmed):
+        except JournalDamaged, JournalTrimmed:
             raise
         except JournalFailed as error:
             if self._writer.hold_back(f"it cannot rule out that half of the log is missing: {error.message}"):

@@ -198,7 +198,7 @@ impl PageSink for Sink {
                 if is_even && self.0.refuses_writes.load(Ordering::Relaxed) {
                     refused = true;
                 } else {
-                    pages[page as usize] = Some(bytes.into());
+                    pages[page as usize] = Some(bytes[..].into());
                 }
             }
         }

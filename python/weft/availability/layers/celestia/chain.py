@@ -154,7 +154,7 @@ class Chain:
                 continue
             try:
                 found.append(Found(place, await self._archive.read(place.commitment)))
-            except (BlobMissing, BlobDamaged):
+            except BlobMissing, BlobDamaged:
                 damaged.append(place.commitment)
         found.sort(key=lambda one: one.place.ordinal)
         return height._replace(found=found, damaged=damaged)

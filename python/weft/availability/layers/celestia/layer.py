@@ -350,7 +350,7 @@ class CelestiaLayer:
         for place in places:
             try:
                 kept.append(Kept(place.commitment, place.height, await self._archive.read(place.commitment)))
-            except (BlobDamaged, BlobMissing):
+            except BlobDamaged, BlobMissing:
                 damaged.append(place.commitment)
         if len(places) < count_max:
             return Scan(kept, _spell(tail, 0), is_end=True, damaged=damaged)
