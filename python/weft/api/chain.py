@@ -10,7 +10,7 @@ from weft.model import errors
 from weft.model.access import Hex
 from weft.model.digest_encoding import canonical_bytes
 
-type MemberRole = Literal["writer", "follower", "catching up", "disconnected", "offline"]
+MemberRole = Literal["writer", "follower", "catching up", "disconnected", "offline"]
 
 
 class MemberInfo(msgspec.Struct, frozen=True, kw_only=True):

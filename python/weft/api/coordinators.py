@@ -42,7 +42,7 @@ class CoordinatorsReply(msgspec.Struct, frozen=True, kw_only=True):
     coordinators: Annotated[list[str], Meta(max_length=COORDINATORS_MAX)]
 
 
-type Pools = Annotated[list[PoolBody], Meta(max_length=POOLS_MAX)]
+Pools = Annotated[list[PoolBody], Meta(max_length=POOLS_MAX)]
 
 
 class CoordinatorEngines(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

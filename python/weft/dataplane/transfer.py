@@ -62,7 +62,7 @@ class Transfer:
 
     __slots__ = ("_native",)
 
-    def __init__(self, native: _native.Transfer) -> None:
+    def __init__(self, native: "_native.Transfer") -> None:  # The slot hides the module from `inspect`.
         self._native = native
 
     @property

@@ -14,8 +14,8 @@ from weft.model.ids import NodeId
 from weft.model.keyring import SERIAL_MAX, Phase
 from weft.model.patterns import exact
 
-type Hex = Annotated[str, Meta(max_length=1_024, pattern=exact("([0-9a-f]{2})*", "bytes in lower-case hex"))]
-type KeyText = Annotated[str, Meta(pattern=exact("[0-9a-f]{64}", "64 lower-case hex digits"))]
+Hex = Annotated[str, Meta(max_length=1_024, pattern=exact("([0-9a-f]{2})*", "bytes in lower-case hex"))]
+KeyText = Annotated[str, Meta(pattern=exact("[0-9a-f]{64}", "64 lower-case hex digits"))]
 """An Ed25519 public key, in hex."""
 
 KEYS_PER_NAME_MAX: Final = 4

@@ -63,7 +63,7 @@ def check_coordinator(pid: int) -> None:
         check = (sys.executable, "-P", "-m", "weft.coordinator.preflight")
         env, journal = variables_of(pid), config.text_of(os.environ, "WEFT_JOURNAL")
         if is_same_journal(journal, config.text_of(env, "WEFT_JOURNAL")):
-            env["WEFT_JOURNAL"] = journal
+            env |= {"WEFT_JOURNAL": journal}
         done = subprocess.run(  # noqa: S603 - this Python
             check, env=env, capture_output=True, text=True, timeout=_CHECK_S, check=False
         )
