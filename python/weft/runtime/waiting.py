@@ -13,3 +13,13 @@ async def wait_for_first(*awaited: Coroutine[Any, Any, object]) -> None:
     finally:
         for task in tasks:
             task.cancel()
+
+
+async def shielded[T](future: asyncio.Future[T]) -> T:
+    """As `asyncio.shield`, but a failure after the caller was cancelled is not logged as an error."""
+    try:
+        await asyncio.wait({future})
+    except asyncio.CancelledError:
+        future.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+        raise
+    return future.result()

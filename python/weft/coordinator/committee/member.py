@@ -46,6 +46,7 @@ from weft.model.errors import BadMessage, VoteRefused, WeftError
 from weft.model.receipt import Claim, Statement
 from weft.receipts.verification import tree_of
 from weft.runtime.interfaces import Clock, Random
+from weft.runtime.waiting import shielded
 
 if TYPE_CHECKING:
     from weft.receipts.threshold import KeyShare, Nonces
@@ -120,7 +121,7 @@ class CommitteeMember:
             )
         key = (envelope.sender, envelope.id)
         if (earlier := self._replies.get(key)) is not None:
-            return await asyncio.shield(earlier)
+            return await shielded(earlier)
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._replies[key] = future
         if len(self._replies) > _REPLIES_MAX:

@@ -22,6 +22,7 @@ from weft.journal.snapshot_store import SnapshotFolder
 from weft.model.errors import Failed, JournalDamaged, JournalFailed, NoSnapshots, SnapshotDamaged, SnapshotFailed
 from weft.model.events import Event
 from weft.model.ids import Position
+from weft.runtime.waiting import shielded
 from weft.telemetry import Log, Metrics
 
 SNAPSHOT_EVENTS: Final = 100_000
@@ -128,7 +129,7 @@ class Snapshots:
         if self._folder is None:
             raise NoSnapshots("this coordinator keeps no snapshots: its journal is in memory")
         if self._taking is not None:
-            await asyncio.shield(self._taking)
+            await shielded(self._taking)
         position = await self._write(self._folder)
         await self._publish(self._folder)
         return position

@@ -47,6 +47,7 @@ from weft.model.errors import (
 from weft.model.events import Event
 from weft.model.ids import Cause, NodeId, Position, RequestId, Term
 from weft.runtime.interfaces import Clock, Random
+from weft.runtime.waiting import shielded
 from weft.telemetry import Log, Metrics
 
 BATCH_COMMANDS_MAX: Final = 512
@@ -297,7 +298,7 @@ class Writer:
             if (answer := self._repeats.find(spelled)) is not None:
                 return answer
             if (first := self._in_flight.get(spelled)) is not None:
-                return await asyncio.shield(first)
+                return await shielded(first)
         if len(self._queue) >= self._queue_max:
             raise Unavailable(f"{len(self._queue)} commands are already queued; try again", reason="busy")
         future: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
@@ -308,7 +309,7 @@ class Writer:
             return await future
         self._in_flight[spelled] = future
         future.add_done_callback(lambda answered: self._on_answered(spelled, answered))
-        return await asyncio.shield(future)
+        return await shielded(future)
 
     def _takes(self, command: Command) -> bool:  # noqa: ARG002 - a member of a chain takes some as a follower.
         return self.is_leader

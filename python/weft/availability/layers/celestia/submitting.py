@@ -22,6 +22,7 @@ from weft.availability.layers.celestia.node import CelestiaNode
 from weft.availability.layers.celestia.node_errors import CallFailed, Meaning
 from weft.model.constants import MIB
 from weft.model.errors import BlobTooLarge, Closed, LayerFailed, LayerRefused, LayerUnknown, WeftError
+from weft.runtime.waiting import shielded
 
 CELESTIA_LANDING_BLOCKS: Final = 2
 """An accepted transaction is included within this many blocks, with rare exceptions."""
@@ -89,7 +90,7 @@ class Submitter:
         one.waiter_count += 1
         try:
             async with asyncio.timeout(deadline.check() / 1_000):
-                return await asyncio.shield(one.future)
+                return await shielded(one.future)
         except TimeoutError as error:
             if one.was_sent:
                 raise unknown(one.commitment, "no block included it in time") from error
