@@ -309,7 +309,7 @@ def test_file_saved_by_powershell_or_notepad_is_read(machine: Machine) -> None:
     [
         (os.mkfifo, "it is a pipe or a device, not a regular file"),
         (lambda path: path.symlink_to("/dev/zero"), "it is a pipe or a device, not a regular file"),
-        (lambda path: path.write_text('{"x": ' + "[" * 20_000 + "]" * 20_000 + "}"), "it is nested too deeply"),
+        (lambda path: path.write_text('{"x": ' + "[" * 20_000 + "]" * 20_000 + "}"), "JSON is nested too deeply"),
     ],
 )
 def test_odd_file_is_reported_and_hides_no_engine(machine: Machine, make: Callable[[Path], object], why: str) -> None:

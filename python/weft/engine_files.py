@@ -23,6 +23,7 @@ import msgspec
 from msgspec import Meta
 
 from weft.model.constants import COUNT_MAX
+from weft.model.decoding import check_nesting
 from weft.model.engine_pool import (
     DEFAULT_POOL_ID,
     DEFAULT_REPLICA_ID,
@@ -142,11 +143,10 @@ class HandoffDirectory:
         if known is not None and known[0] == stamp:
             return known
         try:
-            handoff = _decoder.decode(strip_mark(read_regular(path, FILE_BYTES_MAX)))
+            check_nesting(content := strip_mark(read_regular(path, FILE_BYTES_MAX)))
+            handoff = _decoder.decode(content)
         except OSError as error:
             self._note_failure(path, stamp, error.strerror or str(error))
-        except RecursionError:
-            self._note_failure(path, stamp, "it is nested too deeply")
         except ValueError as error:
             self._note_failure(path, stamp, shortened(str(error)))
         else:

@@ -2,6 +2,7 @@
 
 import http.server
 import os
+import shlex
 import socket
 import ssl
 import threading
@@ -100,4 +101,6 @@ def test_printed_command_leads_where_others_reach_the_coordinator(
 ) -> None:
     monkeypatch.setenv("WEFT_SECRET", "s3cret")
     monkeypatch.setenv("WEFT_ADVERTISE", advertised)
-    assert f"  weft up --join s3cret@{host}" in invitation_lines(config.data_directory(os.environ), settings)
+    assert f"  weft up --join {shlex.quote(f's3cret@{host}')}" in invitation_lines(
+        config.data_directory(os.environ), settings
+    )

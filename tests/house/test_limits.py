@@ -46,6 +46,7 @@ LIMITS = {
     "Axes": "weft.client.formats.location:AXES_MAX",
     "Model index": "weft.client.formats.location:METADATA_BYTES_MAX",
     "Elements": "weft.client.sharing.element_count:ELEMENTS_MAX",
+    "Nesting of JSON": "weft.model.decoding:NESTING_MAX",
     "Error message": "weft.model.shortening:MESSAGE_LENGTH_MAX",
 }
 """How each row begins, and its constant: `MODULE:NAME`, or `FILE.rs:NAME`."""

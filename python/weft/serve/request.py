@@ -10,7 +10,7 @@ import msgspec
 
 from weft.api.errors import NO_SUCH_FIELD
 from weft.model.actor import ACTOR_HEADER, parse_actor
-from weft.model.decoding import UNDECODABLE, decode_count
+from weft.model.decoding import UNDECODABLE, check_nesting, decode_count
 from weft.model.errors import BodyTooLarge, Disconnected, InvalidField, MalformedJson, TimedOut
 from weft.model.ids import Cause, RequestId
 from weft.model.patterns import words_for
@@ -143,6 +143,7 @@ async def _read_all(receive: Receive, limit_bytes: int) -> bytes:
 def decode_body(decoder: msgspec.json.Decoder[Any], raw: bytes) -> Any:
     """Decode a body. Raises `MalformedJson` if it is not JSON, `InvalidField` if a field is wrong."""
     try:
+        check_nesting(raw)
         return decoder.decode(raw)
     except msgspec.ValidationError as error:
         # The decoder stops at the first wrong field, and has not seen yet whether the rest is valid JSON.
