@@ -1,5 +1,6 @@
 """Processes that can be killed and restarted. Like the demo's, each is killed when the thread that started it exits."""
 
+import ctypes
 import os
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from weft.cli.demo.crew import Child, spawn
 
 ROOT = Path(__file__).parents[1]
 DEADLINE_S = 60.0
+_PIDFD_OPEN = 434
 
 
 class Service:
@@ -91,6 +93,14 @@ def run_module(module: str, *arguments: str, **env: str) -> subprocess.Completed
     return subprocess.run(
         command, capture_output=True, text=True, timeout=DEADLINE_S, check=False, env=environment(**env)
     )
+
+
+def open_process(pid: int) -> int:
+    """A descriptor of a process. Pythons built against old kernel headers, such as conda's, lack `os.pidfd_open`."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open")
+    return descriptor
 
 
 def cpu_s_of(process: int | str) -> float:

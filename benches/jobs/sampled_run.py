@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from benches.jobs.catalogue import THREAD_SETTINGS
-from harness.processes import cpu_s_of
+from harness.processes import cpu_s_of, open_process
 
 SAMPLE_S = 0.05
 TIMED_OUT, KILLED = "timed out", "killed"
@@ -74,7 +74,7 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
             stderr=messages,
             preexec_fn=enter_groups,
         )
-        exited = os.pidfd_open(process.pid)
+        exited = open_process(process.pid)
         try:
             while not has_exited and time.monotonic() - began_s < timeout_s:
                 sampled = _process_tree(process.pid)[1 if launch.supervisor else 0 :]

@@ -43,7 +43,7 @@ def test_interrupt_ignored_by_python_is_raised_again() -> None:
         check=False,
     )
     assert ended.stdout.startswith("interrupted; all demo processes"), ended.stderr
-    assert "Exception ignored in" in ended.stderr
+    assert "Exception ignored" in ended.stderr
     assert time.monotonic() - started < 10
 
 

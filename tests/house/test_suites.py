@@ -4,17 +4,17 @@ from tests.cargo_test import summarize
 from tests.short_suite import EXCLUDED, INCLUDED, TESTS
 
 CARGO_OUTPUT = """\
-     Running unittests src/lib.rs (target/debug/deps/weft_sys-0123abcd)
+     Running unittests src/lib.rs (target/debug/build/weft-sys/0123abcd/out/weft_sys-0123abcd)
 ---- uffd::copies stdout ----
 skipped: no userfaultfd
 skipped: no userfaultfd
 ---- clock::ticks stdout ----
 tick
 test result: ok. 3 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.25s
-     Running tests/idle.rs (target/debug/deps/idle-0123abcd)
+     Running tests/idle.rs (target/debug/build/weft-sys/0123abcd/out/idle-0123abcd)
 thread 'idles' panicked
 test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.01s
-     Running tests/soft_roce.rs (target/debug/deps/soft_roce-0123abcd)
+     Running tests/soft_roce.rs (target/debug/build/weft-sys/0123abcd/out/soft_roce-0123abcd)
 soft_roce: skipped: no device
 """.splitlines()
 

@@ -105,7 +105,7 @@ async def test_nats_verifies_the_certificate(tmp_path: Path, monkeypatch: pytest
 
 
 async def test_nats_without_tls_is_refused_if_the_url_asks_for_it(nats_server: NatsServer) -> None:
-    with pytest.raises(Misconfigured, match="does not require TLS"):
+    with pytest.raises(Misconfigured, match=r"not trusted.*secure connection not available"):
         await open_shared_journal(
             parse_journal(f"tls://127.0.0.1:{nats_server.port}/secure?monitor=none", "WEFT_JOURNAL")
         )

@@ -16,6 +16,7 @@ from urllib.parse import unquote
 
 from nats.aio.client import Client
 from nats.errors import Error as NatsError
+from nats.errors import SecureConnWantedError
 
 from weft.model.constants import CONNECT_MS_MAX, REQUEST_MS_MAX
 from weft.model.errors import Misconfigured
@@ -41,11 +42,10 @@ class UntrustedServerError(LoginRefusedError):
 
 
 class NatsClient(Client):
-    """A client that remembers refusals, and whose requests end when they are cancelled."""
+    """A client that remembers refusals."""
 
-    def __init__(self, server_count: int, *, needs_tls: bool = False) -> None:
+    def __init__(self, server_count: int) -> None:
         super().__init__()
-        self._needs_tls = needs_tls
         self.is_untrusted = False
         self.login_refused = asyncio.Event()
         self._server_count = server_count
@@ -62,7 +62,7 @@ class NatsClient(Client):
         """Record an error that does not belong to a call."""
         text = str(error).lower()
         is_login = "authorization violation" in text or "authentication" in text
-        self.is_untrusted = isinstance(error, ssl.CertificateError | UntrustedServerError)
+        self.is_untrusted = isinstance(error, ssl.CertificateError | SecureConnWantedError)
         is_login = is_login or self.is_untrusted
         if is_login or "permissions violation" in text:
             self._refusal, self._refused_s = str(error), asyncio.get_running_loop().time()
@@ -70,12 +70,6 @@ class NatsClient(Client):
             self._refused_logins += 1
             if self._refused_logins >= self._server_count:
                 self.login_refused.set()
-
-    def _connect_command(self) -> bytes:
-        """The login. nats-py uses TLS only if the server asks for it, and would send this in plaintext otherwise."""
-        if self._needs_tls and not self._server_info.get("tls_required"):
-            raise UntrustedServerError("it does not require TLS")
-        return super()._connect_command()
 
 
 class Login(NamedTuple):
@@ -99,7 +93,7 @@ def split_login(address: str) -> tuple[str, Login]:
 
 async def connect(servers: Sequence[str], within_ms: int) -> NatsClient:
     """Try the servers in order. Raises `LoginRefusedError`, `TimeoutError` and the errors of nats-py."""
-    client = NatsClient(len(servers), needs_tls=servers[0].startswith("tls://"))
+    client = NatsClient(len(servers))
     addresses, logins = zip(*map(split_login, servers), strict=True)
     connecting = asyncio.ensure_future(
         client.connect(

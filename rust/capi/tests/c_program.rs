@@ -21,11 +21,19 @@ fn tcpx_endpoints_transfer_between_processes() {
     compile_and_run("c++", "-std=c++17", "tcpx_endpoint.cc");
 }
 
+/// Cargo builds each target of a package in `PACKAGE/HASH/out`, and keeps the earlier builds.
+fn library_folder() -> PathBuf {
+    let test = std::env::current_exe().expect("this test");
+    let builds = test.ancestors().nth(3).expect("the package's folder").read_dir().expect("it is readable");
+    let folders = builds.map(|build| build.expect("it is readable").path().join("out"));
+    let dated =
+        folders.filter_map(|folder| Some((folder.join("libweft.so").metadata().ok()?.modified().ok()?, folder)));
+    dated.max().expect("libweft.so was built").1
+}
+
 fn compile_and_run(compiler: &str, standard: &str, source: &str) {
     let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    // The library is in the same folder as the test itself.
-    let built = std::env::current_exe().expect("this test").parent().expect("a folder").to_owned();
-    assert!(built.join("libweft.so").exists(), "libweft.so was not built in {}", built.display());
+    let built = library_folder();
     let program = built.join(format!("weft-{}", source.replace('.', "-")));
     if compiler == "c++" && Command::new(compiler).arg("--version").output().is_err() {
         return weft_sys::skipped_tests::skip("there is no compiler for C++");

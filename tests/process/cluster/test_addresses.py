@@ -64,7 +64,7 @@ def test_two_machines_on_a_cable_form_a_cluster(tmp_path: Path) -> None:
         for machine in (ada, bob):
             set_addresses(machine)
             wait_until(lambda one=machine: one.run("ip", "-6", "address", "show", "dev", "eth0", "-tentative"))
-        invitation = re.search(r"--join (\S+@\[fe80:\S+)", ada.begin_cluster("--lend", "8MiB"))
+        invitation = re.search(r"--join '(\S+@\[fe80:\S+)'", ada.begin_cluster("--lend", "8MiB"))
         bob.run("weft", "up", "--lend", "8MiB", "--join", invitation[1])
         fill = "import weft; x = weft.connect().array('x', 12 << 20, 'u1'); x[:] = 1; assert x[:].all()"
         for machine in (ada, bob):

@@ -128,7 +128,7 @@ def test_program_goes_on_while_machines_move(tmp_path: Path) -> None:
         outside = "fd00:77::4" if is_routed else "::"
 
         # Announces IPv6, which the third machine needs.
-        printed = re.search(r"--join (\S+)@\[fd00:77::1\]", ada.type(["up", "--host", "::", *LEND]))
+        printed = re.search(r"--join '(\S+)@\[fd00:77::1\]", ada.type(["up", "--host", "::", *LEND]))
         assert printed is not None
         secret = printed[1]
         set_port(third, is_open=False)

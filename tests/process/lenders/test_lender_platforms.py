@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.processes import open_process
 from harness.waiting import wait_until
 from tests.process.caches.test_caches import PATIENT_MS
 from tests.process.conftest import MIB, PROGRAMS, Pool, content_of
@@ -54,7 +55,7 @@ def disk_on_small_host(mount: Mount, size_bytes: int) -> Path:
 
 def reclaim_file_pages(pid: int) -> None:
     """Do to a process's mappings of unnamed files what memory pressure would."""
-    process = os.pidfd_open(pid)
+    process = open_process(pid)
     for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
         if line.endswith("(deleted)") and "/#" in line:
             start, end = (int(address, 16) for address in line.split()[0].split("-"))

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.process
 
 PREAMBLE = """
 import ctypes, faulthandler, hashlib, mmap, os, signal, subprocess, numpy as np, weft
+from weft.runtime.memfd import create_memfd
 cluster = weft.connect()
 content = hashlib.shake_256(b"weft").digest(4 << 20)
 """
@@ -115,7 +116,7 @@ def test_system_call_needs_a_prefetch(pool, data):
 
 def test_read_of_a_file_reports_where_it_stopped(pool, data):
     program = """
-        memory, file = cluster.region("data").attach("private"), os.memfd_create("ones")
+        memory, file = cluster.region("data").attach("private"), create_memfd("ones")
         os.write(file, ones := b"\\1" * len(content))
         memory.prefetch(0, 100)
         count = os.preadv(file, [memory.buffer], 0)
@@ -134,7 +135,7 @@ def test_array_is_copied_if_it_fits_and_paged_otherwise(pool, data):
         for row in range(4):
             x[row] = cluster.region("data").attach("read").numpy()
         x.seal()
-        with open(os.memfd_create("out"), "wb", buffering=0) as file:
+        with open(create_memfd("out"), "wb", buffering=0) as file:
             print(file.write(x.map()) == x.nbytes)
         print(x.map(local="8MiB").tobytes() == content * 4)
     """
@@ -162,7 +163,7 @@ def test_pagers_exchange_pages(pool, sharing):
 
 def test_pager_keeps_shared_content_that_this_process_has_not_touched(pool):
     program = f"""
-        file = os.memfd_create("shared")
+        file = create_memfd("shared")
         memory = mmap.mmap(file, os.write(file, content))
         with weft.start_pager(memory, len(content), 0, 1, {pool.url!r}):
             memory[8192] = content[8192]
