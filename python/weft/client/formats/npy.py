@@ -117,16 +117,25 @@ def _source(opener: Opener, size_bytes: int, *, seeks: bool) -> BlockSource:
     check_size(size_bytes, first_byte + math.prod(shape) * dtype.itemsize)
 
     def blocks() -> Iterator[Block]:
+        stored = shape[::-1] if is_fortran else shape
         with opener() as file:
-            if not is_fortran:
-                yield from read_blocks(shape, dtype, partial(read_block, file, first_byte, shape))
-                return
-            stored = shape[::-1]
-            tile = _transposed_tile(shape, block_count(dtype)) if seeks else None
-            for index, block in read_blocks(stored, dtype, partial(read_block, file, first_byte, stored), tile):
-                yield index[::-1], block.T
+            if seeks:
+                tile = _transposed_tile(shape, block_count(dtype)) if is_fortran else None
+                found = read_blocks(stored, dtype, partial(read_block, file, first_byte, stored), tile)
+            else:
+                found = _blocks_of_member(file, first_byte, stored, dtype)
+            for index, block in found:
+                yield (index[::-1], block.T) if is_fortran else (index, block)
 
     return BlockSource(shape, dtype, blocks)
+
+
+def _blocks_of_member(file: BinaryIO, first_byte: int, shape: Shape, dtype: np.dtype[Any]) -> Iterator[Block]:
+    """`zipfile` compares a member's checksum only if all of it is read, without a seek."""
+    read_bytes(file, first_byte)
+    yield from read_blocks(shape, dtype, lambda _, into: read_exactly(file, into))
+    while file.read(io.DEFAULT_BUFFER_SIZE):
+        pass
 
 
 def _transposed_tile(shape: Shape, count: int) -> Shape:
