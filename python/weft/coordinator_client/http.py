@@ -22,6 +22,7 @@ from weft.coordinator_client.own_actor import own_actor
 from weft.model.actor import ACTOR_HEADER
 from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
 from weft.model.keyring import Keyring
+from weft.model.remedy import MTU_REMEDY
 from weft.model.url_redaction import redact
 from weft.runtime.https import causes_of, common_authorities, tls_failure
 from weft.runtime.httpx_import import httpx
@@ -408,6 +409,13 @@ def _failure(error: Exception, request: Request, url: str, timeout_s: float) -> 
     if (refused := tls_failure(error, url)) is not None:
         return Unreachable(refused, url=url)
     match error:
+        case httpx.ConnectTimeout() if "handshake" in str(error) and not is_loopback(httpx.URL(url).host):
+            # The first message of a handshake with a post-quantum key fills more than one packet.
+            return Unreachable(
+                f"cannot reach the coordinator at {url}: it accepts connections, but its TLS handshake does not end. "
+                f"Either it is paused or overloaded, or the network drops large packets. {MTU_REMEDY}",
+                url=url,
+            )
         case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.PoolTimeout():
             return Unreachable(
                 f"cannot reach the coordinator at {url}; {remedy_without_answer(url)}", url=url, is_silent=True

@@ -93,12 +93,30 @@ def send_jumbo_frames(machine: Machine) -> None:
     machine.run("ip", "link", "set", "eth0", "mtu", "9000", "gso_max_segs", "1")
 
 
-def test_status_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
+def begin_unencrypted_cluster(machine: Machine) -> str:
+    """Its invitation. A TLS handshake already needs large packets."""
+    machine.run("env", "WEFT_ENCRYPTION=off", "weft", "up", "--lend", "64MiB")
+    return machine.run("weft", "join").partition("--join ")[2].split()[0]
+
+
+def test_join_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
     with machines(tmp_path, "ada", "bob") as (ada, bob):
         send_jumbo_frames(ada)
         send_jumbo_frames(bob)
         invitation = ada.begin_cluster("--lend", "64MiB").partition("--join ")[2].split()[0]
-        bob.run("weft", "up", "--lend", "64MiB", "--join", invitation)
+        joined = bob.try_run("weft", "up", "--lend", "64MiB", "--join", invitation)
+        if joined.returncode == 0:  # Before OpenSSL 3.5, a handshake fits into small packets.
+            wait_until(lambda: "MTU" in ada.run("weft", "status"), deadline_s=DEADLINE_S)
+        else:
+            assert "MTU" in joined.stderr
+
+
+def test_status_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        send_jumbo_frames(ada)
+        send_jumbo_frames(bob)
+        invitation = begin_unencrypted_cluster(ada)
+        bob.run("env", "WEFT_ENCRYPTION=off", "weft", "up", "--lend", "64MiB", "--join", invitation)
         wait_until(lambda: "MTU" in ada.run("weft", "status"), deadline_s=DEADLINE_S)
 
 
@@ -108,9 +126,10 @@ def test_put_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
     with machines(tmp_path, "ada", "bob") as (ada, bob):
         send_jumbo_frames(ada)
         send_jumbo_frames(bob)
-        secret = ada.begin_cluster("--lend", "64MiB").partition("--join ")[2].partition("@")[0]
+        secret = begin_unencrypted_cluster(ada).partition("@")[0]
         (bob.home / "file").write_bytes(os.urandom(1 << 20))
-        put = bob.try_run("env", f"WEFT_SECRET={secret}", f"WEFT_COORDINATOR={ada.address}:8080", "weft", "put", "file")
+        settings = ["WEFT_ENCRYPTION=off", f"WEFT_SECRET={secret}", f"WEFT_COORDINATOR={ada.address}:8080"]
+        put = bob.try_run("env", *settings, "weft", "put", "file")
         assert "large packets do not. An interface's MTU" in put.stderr
         assert "there; fix that" in put.stderr
 
