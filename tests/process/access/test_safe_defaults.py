@@ -92,7 +92,9 @@ def test_own_user_reaches_a_loopback_coordinator_of_another_directory(tmp_path, 
     monkeypatch.setenv("WEFT_DATA_DIR", str(tmp_path / "own"))
     config.create_secret(tmp_path / "own")
     with Coordinator(tmp_path / "other") as coordinator, weft.Client(coordinator.url) as client:
-        assert [client.list_regions().regions for _ in range(2)] == [[], []]
+        for _ in range(2):
+            with pytest.raises(weft.errors.ClusterNotFound):  # It is not Unauthorized.
+                client.list_regions()
 
 
 def test_metrics_of_the_cloud_profile_need_a_token(tmp_path):

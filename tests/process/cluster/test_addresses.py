@@ -33,7 +33,7 @@ def test_first_machine_announces_its_network_when_it_comes_up(tmp_path: Path) ->
             set_addresses(machine, address)
             host = address.partition("/")[0]
             wait_until(lambda host=host: announced(ada) == {"ada": host})
-            invitation = re.search(r"--join \S+@(\S+)", ada.type(["join"]))
+            invitation = re.search(r"--join \S+@([^\s']+)", ada.type(["join"]))
             assert invitation is not None
             assert invitation[1].strip("[]") == host
             ada.type(["status", "--coordinator", f"http://{invitation[1]}:8080"])
