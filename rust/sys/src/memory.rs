@@ -20,7 +20,7 @@ use rustix::mm::{
 use smallvec::SmallVec;
 
 use crate::memory_left_for_others;
-use crate::parcel::{Parcel, Unpacking};
+use crate::parcel::{Parcel, Unpacking, check_file_size};
 use crate::scratch_file::ScratchFile;
 use crate::write_errors::WriteErrors;
 
@@ -482,7 +482,9 @@ impl Mapping {
     }
 
     pub(crate) fn unpack(parcel: &mut Unpacking<'_>) -> io::Result<Self> {
-        let mut mapping = Self::shared(parcel.file()?, parcel.number()?)?;
+        let (file, len) = (parcel.file()?, parcel.number()?);
+        check_file_size(&file, len)?;
+        let mut mapping = Self::shared(file, len)?;
         mapping.writable = mapping.file.replace(parcel.file()?);
         mapping.is_shareable = parcel.flag()?;
         mapping.write_errors = parcel.option(WriteErrors::unpack)?.map(Arc::new);

@@ -126,6 +126,11 @@ impl<'a> Unpacking<'a> {
     }
 }
 
+/// Checks that a file has the bytes that will be mapped. Touching a page after its end would raise SIGBUS.
+pub(crate) fn check_file_size(file: impl AsFd, len: usize) -> io::Result<()> {
+    (rustix::fs::fstat(file)?.st_size.cast_unsigned() >= len as u64).then_some(()).ok_or_else(malformed)
+}
+
 /// The error for a parcel whose fields are missing, or contradict each other.
 pub fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the state of the previous process is malformed")

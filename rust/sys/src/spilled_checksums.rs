@@ -13,7 +13,7 @@ use twox_hash::XxHash3_64;
 
 use crate::lock::RwLockExt;
 use crate::memory::{PAGE_BYTES, Span};
-use crate::parcel::{Parcel, Unpacking};
+use crate::parcel::{Parcel, Unpacking, malformed};
 
 /// How much spills at once. Stores wait for that long: a few milliseconds.
 pub const PIECE_BYTES: usize = 4 << 20;
@@ -47,6 +47,9 @@ impl SpilledChecksums {
 
     pub fn unpack(parcel: &mut Unpacking<'_>) -> io::Result<Self> {
         let pieces: Pieces = parcel.list(|parcel| Ok((parcel.number()?, parcel.list(Unpacking::number::<u32>)?)))?;
+        if pieces.keys().any(|piece| piece.checked_mul(PIECE_BYTES).is_none()) {
+            return Err(malformed());
+        }
         Ok(Self { start: start_of(&pieces).into(), pieces: pieces.into() })
     }
 

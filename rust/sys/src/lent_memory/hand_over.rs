@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 
 use super::{Access, LentMemory, write_all_at};
 use crate::lock::{MutexExt, RwLockExt};
-use crate::memory::Mapping;
-use crate::parcel::{Parcel, Unpacking, malformed};
+use crate::memory::{Mapping, PAGE_BYTES};
+use crate::parcel::{Parcel, Unpacking, check_file_size, malformed};
 use crate::promised_memory::Promise;
 use crate::scratch_file::ScratchFile;
 use crate::spilled_checksums::SpilledChecksums;
@@ -49,8 +49,12 @@ impl LentMemory {
         if content >= memory.mapping.len() || in_memory > memory.movable || file.is_none() && !spilled.is_empty() {
             return Err(malformed());
         }
+        if !content.is_multiple_of(PAGE_BYTES) {
+            return Err(malformed());
+        }
         if let Some(file) = file {
             if !spilled.is_empty() {
+                check_file_size(&file, spilled.end)?;
                 memory.map_in_place(&spilled, file.as_fd())?;
             }
             *memory.write_errors.write_unpoisoned() = Some(Arc::clone(&file.1));

@@ -250,6 +250,11 @@ impl Store {
         *self.frozen.lock_unpoisoned() = parcel.list(|parcel| {
             let region_id = str::from_utf8(parcel.bytes()?).map_err(|_| malformed())?;
             let (index, generation, memory) = (parcel.number()?, parcel.number()?, LentMemory::unpack(parcel)?);
+            if (size_of_val(memory.written()) as u64) < written_bytes(memory.span().len() as u64)
+                || memory.span().is_empty()
+            {
+                return Err(malformed());
+            }
             let extent = self.lend(region_id, index, generation, memory).map_err(|_| malformed())?;
             extent.unpack_writes(parcel, &mut inherited).map(|()| extent)
         })?;
@@ -411,7 +416,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use weft_wire::Range;
+    use weft_wire::{Range, Unflushed};
 
     use super::*;
     use crate::PageState;
@@ -454,5 +459,72 @@ mod tests {
         assert!(known.is_released() && store.list().is_empty());
         store.reserve("r1", 3, 8192, 5).unwrap();
         assert_eq!(store.list(), vec![("r1".to_owned(), 3, 8192, 5)]);
+    }
+
+    /// A store that keeps its undo log in `folder`, or in memory if that is missing.
+    fn store_in(folder: &str) -> Store {
+        let store = Store::default();
+        store.keep_undo_in(folder.into());
+        store
+    }
+
+    /// A store with an extent of three pages, of which the undo log has the first.
+    fn predecessor(folder: &str) -> Store {
+        let store = store_in(folder);
+        store.reserve("r", 0, 3 * PAGE_BYTES as u64, 1).unwrap();
+        let extent = store.find("r", 0).unwrap();
+        extent.store(0, &[7; 8]).unwrap();
+        extent.answer_writer(Unflushed::Keep, 1, &[0]).unwrap();
+        store
+    }
+
+    /// Unpacks a parcel, and uses its extents as the next writer would.
+    fn take_over(content: &[u8], parcel: &Parcel) -> io::Result<()> {
+        let store = store_in("/missing");
+        store.unpack(Unpacking::new(content, &parcel.files))?;
+        for extent in store.frozen.lock_unpoisoned().iter() {
+            extent.take_back(u64::MAX);
+            let whole = stripe(0, extent.size_bytes());
+            let _ = (extent.verify(whole), extent.is_zero(whole), extent.digest(0));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn fuzz_parcels_with_undo_log_in_memory() {
+        let old = predecessor("/missing");
+        let parcel = old.pack();
+        take_over(&parcel.content, &parcel).unwrap();
+        weft_fuzz::fuzz(std::slice::from_ref(&parcel.content), |content| _ = take_over(content, &parcel));
+    }
+
+    #[test]
+    fn fuzz_parcels_with_undo_log_on_disk() {
+        let (old, began) = (predecessor(env!("CARGO_MANIFEST_DIR")), Instant::now());
+        // If the disk is nearly full, the log stays in memory.
+        while old.pack().data_bytes > 0 && began.elapsed() < Duration::from_secs(5) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let parcel = old.pack();
+        take_over(&parcel.content, &parcel).unwrap();
+        weft_fuzz::fuzz(std::slice::from_ref(&parcel.content), |content| _ = take_over(content, &parcel));
+    }
+
+    #[test]
+    fn parcel_with_contradictory_sizes_is_refused() {
+        let old = predecessor("/missing");
+        let (parcel, page) = (old.pack(), PAGE_BYTES as u64);
+        let replaced = |from: u64, to: u64| {
+            let at = parcel.content.windows(8).position(|bytes| bytes == from.to_le_bytes()).unwrap();
+            [&parcel.content[..at], &to.to_le_bytes(), &parcel.content[at + 8..]].concat()
+        };
+        // A mapping longer than its file, no room for the bitmap, and content that is not whole pages.
+        for (from, to) in [(4 * page, 5 * page), (4 * page, 3 * page + 1), (3 * page, 3 * page + 1)] {
+            assert_eq!(take_over(&replaced(from, to), &parcel).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        }
+        // The undo log lacks a byte of its page.
+        let mut short = replaced(page, page - 1);
+        short.remove(short.len() - 100);
+        assert_eq!(take_over(&short, &parcel).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use weft_sys::memory::PAGE_BYTES;
-use weft_sys::parcel::{Parcel, Unpacking};
+use weft_sys::parcel::{Parcel, Unpacking, malformed};
 use weft_wire::{Code, Refusal, STRIPE_BYTES};
 
 use crate::lender::undo_log_file::{InheritedFiles, Kept, UndoLogFile};
@@ -84,8 +84,12 @@ impl UndoLog {
     ) -> io::Result<Self> {
         let (generation, flushing, was_empty) = (parcel.number()?, parcel.flag()?, parcel.flag()?);
         let stripes = parcel.list(|parcel| {
-            let (number, pages) = (parcel.number()?, parcel.list(Unpacking::number::<u16>)?);
-            Ok((number, Stripe { pages, content: parcel.option(|parcel| Kept::unpack(parcel, &file, inherited))? }))
+            let (number, pages): (_, Vec<_>) = (parcel.number()?, parcel.list(Unpacking::number::<u16>)?);
+            let content = parcel.option(|parcel| Kept::unpack(parcel, &file, inherited))?;
+            if content.as_ref().map_or(0, Kept::size_bytes) != pages.len() * PAGE_BYTES {
+                return Err(malformed());
+            }
+            Ok((number, Stripe { pages, content }))
         })?;
         Ok(Self { generation, flushing, was_empty, stripes, file })
     }

@@ -188,9 +188,17 @@ impl Kept {
             .0
             .entry(key)
             .or_insert_with(|| Arc::new(Slots { file, free: Mutex::default(), is_inherited: true }));
-        let (number, checksums) = (parcel.number()?, parcel.list(Unpacking::number::<u64>)?);
+        let (number, checksums) = (parcel.number::<u32>()?.into(), parcel.list(Unpacking::number::<u64>)?);
         let content = Content::File(Slot { number, checksums, slots: Arc::clone(slots) });
         Ok(Self { content: Arc::new(Mutex::new(content)), jobs: own.jobs() })
+    }
+
+    /// The size of its pages.
+    pub fn size_bytes(&self) -> usize {
+        match &*self.content.lock_unpoisoned() {
+            Content::Memory(bytes) => bytes.len(),
+            Content::File(slot) => slot.checksums.len() * PAGE_BYTES,
+        }
     }
 
     /// Waits until the content is in the file. Returns false if it is still in memory after `longest`.
