@@ -3,8 +3,8 @@
 
 .PHONY: lint quick test test-all later-stages test-rust test-python test-fallbacks test-release test-chain coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu test-plugin check sim chaos fuzz
 
-# The Python tests test the other two.
-TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload --exclude weft-run-protocol --exclude weft-run-server
+# The Python tests test the excluded crates.
+TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload --exclude weft-run-server
 
 CARGO_TEST := $(PYTHON) -m tests.cargo_test
 PYTEST := $(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),3)
@@ -228,7 +228,7 @@ sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged af
 FUZZ_SECONDS = $(or $(SECONDS),300)
 
 fuzz: build  ## mutated inputs for each group of parsers in Python and Rust, for SECONDS=300; SEED=7 picks other inputs
-	@$(SET_UP) short-tools
+	@$(SET_UP) tools
 	@for group in $$($(PYTHON) -c 'from tests.fuzz.__main__ import GROUPS; print(*GROUPS)'); do \
 	  $(PYTHON) -m tests.fuzz $$group --seconds $(FUZZ_SECONDS) $(SEED_OPTION); done
 	@FUZZ_SECONDS=$(FUZZ_SECONDS) SEED=$(SEED) cargo test --quiet $(TESTED_CRATES) --tests -- fuzz --show-output

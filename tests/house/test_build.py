@@ -39,7 +39,6 @@ def test_rust_tests_run_with_assertions() -> None:
         "weft-gate",
         "weft-native",
         "weft-preload",
-        "weft-run-protocol",
         "weft-run-server",
     }
     assert crates - without_tests == set(workspace["profile"]["test"]["package"])
