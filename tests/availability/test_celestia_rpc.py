@@ -150,3 +150,30 @@ def test_gas_price_is_sent_with_its_flag(price: float | None, options: dict[str,
     ((_, body),) = node.asked
     ((blob,), given) = msgspec.json.decode(body)["params"]
     assert (given, blob["namespace"], blob["share_version"]) == (options, NAMESPACE_TEXT, 0)
+
+
+@pytest.mark.parametrize(
+    "body", [b"null", b"7", b'[{"id":[]}]', b'{"error":%s}' % (b"[" * 900 + b"]" * 900)], ids=range(4)
+)
+def test_malformed_answer_to_several_calls_fails(body: bytes) -> None:
+    node = CelestiaNode(Rpc(CannedNode(Answer(200, {}, body)), "http://node", None, "Authorization"), NAMESPACE)
+    with pytest.raises(CallFailed, match=r"no response|invalid JSON"):
+        asyncio.run(node.blobs([1], 1_000))
+
+
+def test_blob_whose_version_is_no_integer_is_foreign() -> None:
+    answer = Answer(200, {}, b'[{"id":0,"result":[{"data":"YQ==","share_version":0.0}]}]')
+    node = CelestiaNode(Rpc(CannedNode(answer), "http://node", None, "Authorization"), NAMESPACE)
+    assert asyncio.run(node.blobs([1], 1_000)) == [[(0, b"a", None)]]
+
+
+def test_absurd_height_is_refused() -> None:
+    answer = Answer(200, {}, b'{"result":%d}' % 2**64)
+    node = CelestiaNode(Rpc(CannedNode(answer), "http://node", None, "Authorization"), NAMESPACE)
+    with pytest.raises(CallFailed, match="no height"):
+        asyncio.run(node.submit([], None, 1_000))
+
+
+def test_long_error_is_classified_at_once() -> None:
+    assert meaning_of(1, REFUSED * 100_000) is Meaning.UNKNOWN
+    assert meaning_of(1, f"{REFUSED} code: {'9' * 5_000}") is Meaning.NOTHING_HAPPENED

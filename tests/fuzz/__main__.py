@@ -1,6 +1,7 @@
 """`python -m tests.fuzz GROUP --seconds 300`, or `--rounds 200` for a run that its seed determines."""
 
 import argparse
+import logging
 import os
 import resource
 import socket
@@ -14,7 +15,7 @@ from pathlib import Path
 
 from tests.fuzz.running import fuzz
 
-GROUPS = ("texts", "variables", "files", "loaders", "messages", "requests")
+GROUPS = ("texts", "variables", "files", "loaders", "messages", "requests", "records", "tables")
 """Modules with a function `parsers`, which may write into the current directory."""
 _GROWTH_BYTES_MAX = 512 << 20
 
@@ -43,6 +44,7 @@ def _confine(folder: str) -> None:
     os.chdir(folder)
     os.environ["WEFT_DATA_DIR"] = folder
     warnings.simplefilter("ignore")
+    logging.disable()
     data_bytes = int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_DATA, (data_bytes + _GROWTH_BYTES_MAX,) * 2)
     socket.getaddrinfo = partial(socket.getaddrinfo, flags=socket.AI_NUMERICHOST)

@@ -78,7 +78,7 @@ def parsers() -> list[Parser]:
         ),
         _loader("file names", lambda names: dict.fromkeys(_file_names(names), shard), _FOLDERS),
         Parser("dtype", lambda descr: dtype_of(descr.decode("latin-1")), _DESCRS),
-        _manifest_parser(),
+        manifest_parser("manifest", _VALUE),
     ]
 
 
@@ -130,9 +130,9 @@ def _read_blocks(sources: Iterable[BlockSource]) -> None:
             pass
 
 
-def _manifest_parser() -> Parser:
+def manifest_parser(name: str, value: object) -> Parser:
     packer, pieces = Packer(node_of, allow_pickle=False), []
-    packer.finish(root_of(_VALUE, packer))[1](pieces.append)
+    packer.finish(root_of(value, packer))[1](pieces.append)
     stored = b"".join(piece.tobytes() for piece in pieces)
     manifest = stored[HEAD_BYTES : manifest_end(np.frombuffer(stored, np.uint8))]
 
@@ -141,4 +141,4 @@ def _manifest_parser() -> Parser:
         whole = np.frombuffer(head + bytes(-len(head) % 64) + stored[-packer.parts_bytes :], np.uint8)
         return stored_value(whole, whole.copy, value_of, allow_pickle=False)
 
-    return Parser("manifest", parse, [manifest])
+    return Parser(name, parse, [manifest])

@@ -14,6 +14,8 @@ from tests.fuzz.running import Parser, fuzz
 
 @pytest.mark.parametrize("group", GROUPS)
 def test_parsers_return_a_value_or_a_short_refusal(group):
+    for library in ("pandas", "polars", "pyarrow") if group == "tables" else ():
+        pytest.importorskip(library)
     command = [sys.executable, "-m", "tests.fuzz", group, "--rounds", "10" if group == "requests" else "60"]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -11,12 +11,14 @@ from enum import IntEnum
 from typing import Any, Final
 
 from weft.cometbft.interface import BLOCK_TRANSACTIONS_MAX, Application
+from weft.model.errors import Failed
 
 type Fields = Sequence[tuple[int, int | bytes]]
 
 APP_HASH: Final = b"weft"
 """Constant: a block contains its batch, and each change would cost an empty block."""
 _VARINT, _BYTES = 0, 2
+_VARINT_BYTES_MAX: Final = 10
 _ACCEPT, _REJECT = 1, 2
 _ID_FILTER: Final = b"/p2p/filter/id/"
 
@@ -44,11 +46,11 @@ class AbciService:
         self._block: Sequence[bytes] = ()
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer one connection until it closes. Raises what the application raises."""
+        """Answer one connection until it closes. Raises what the application raises, and `Failed` for bad requests."""
         responses: list[bytes] = []
         try:
             while (message := await _read_message(reader)) is not None:
-                ((method, (body,)),) = decode(message).items()
+                method, body = _split_request(message)
                 # A proposal has room for ten million empty transactions, which come before its other fields.
                 request = decode(body, BLOCK_TRANSACTIONS_MAX + 1 if method == _Method.PROCESS_PROPOSAL else None)
                 response = encode([(method + 1, encode(await self._answer(method, request)))])
@@ -68,18 +70,19 @@ class AbciService:
             case _Method.INIT_CHAIN:
                 return [(3, APP_HASH)]
             case _Method.QUERY:
-                path = b"".join(request[2])
+                path = b"".join(_strings(request, 2))
                 return [(1, path.startswith(_ID_FILTER) and path.removeprefix(_ID_FILTER) not in self._peer_ids)]
             case _Method.CHECK_TX:
                 check = application.keep if any(request[2]) else application.admit
-                return [(1, not check(b"".join(request[1])))]
+                return [(1, not check(b"".join(_strings(request, 1))))]
             case _Method.PREPARE_PROPOSAL:
-                return [(1, transaction) for transaction in application.propose(request[2])]
+                return [(1, transaction) for transaction in application.propose(_strings(request, 2))]
             case _Method.PROCESS_PROPOSAL:
-                return [(1, _ACCEPT if application.accepts(request[1]) else _REJECT)]
+                return [(1, _ACCEPT if application.accepts(_strings(request, 1)) else _REJECT)]
             case _Method.FINALIZE_BLOCK:
-                assert request[5] == [application.height + 1], "blocks come in order"
-                self._block = request[1]
+                if request[5] != [application.height + 1]:
+                    raise Failed(f"cometbft sent a block that does not follow height {application.height}")
+                self._block = _strings(request, 1)
                 return [*((2, b"") for _ in self._block), (5, APP_HASH)]
             case _Method.COMMIT:
                 await application.commit(self._block)
@@ -98,23 +101,43 @@ def encode(fields: Fields) -> bytes:
 
 
 def decode(message: bytes, count_max: int | None = None) -> dict[int, list[Any]]:
-    """The values of each field of a protobuf message, up to `count_max` in all."""
+    """The values of each field of a protobuf message, up to `count_max` in all. Raises `Failed`."""
     fields: dict[int, list[Any]] = defaultdict(list)
     offset = count = 0
     while offset < len(message) and count != count_max:
         count += 1
         tag, offset = _read_varint(message, offset)
         value, offset = _read_varint(message, offset)
-        assert tag & 7 in (_VARINT, _BYTES), "ABCI's requests have no fixed-width fields"
+        if tag & 7 not in (_VARINT, _BYTES):
+            raise _invalid("a field is neither a number nor bytes")
+        if tag & 7 == _BYTES and offset + value > len(message):
+            raise _invalid("a field is truncated")
         fields[tag >> 3].append(value if tag & 7 == _VARINT else message[offset : offset + value])
         offset += value if tag & 7 == _BYTES else 0
     return fields
 
 
+def _split_request(message: bytes) -> tuple[int, bytes]:
+    match list(decode(message).items()):
+        case [(method, [bytes(body)])]:
+            return method, body
+    raise _invalid("it does not name exactly one method")
+
+
+def _strings(request: dict[int, list[Any]], number: int) -> list[bytes]:
+    if not all(isinstance(value, bytes) for value in request[number]):
+        raise _invalid(f"field {number} is a number")
+    return request[number]
+
+
+def _invalid(cause: str) -> Failed:
+    return Failed(f"cometbft sent an invalid request: {cause}; check that its version is 0.38")
+
+
 async def _read_message(reader: asyncio.StreamReader) -> bytes | None:
     try:
         head = await reader.readexactly(1)
-        while head[-1] & 0x80:
+        while head[-1] & 0x80 and len(head) < _VARINT_BYTES_MAX:
             head += await reader.readexactly(1)
         return await reader.readexactly(_read_varint(head, 0)[0])
     except asyncio.IncompleteReadError, ConnectionError:
@@ -131,8 +154,9 @@ def _varint(number: int) -> bytes:
 
 def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
     number = shift = 0
-    while True:
+    while offset < len(data) and shift < 7 * _VARINT_BYTES_MAX:
         number |= (data[offset] & 0x7F) << shift
         offset, shift = offset + 1, shift + 7
         if not data[offset - 1] & 0x80:
             return number, offset
+    raise _invalid("a number is truncated or too long")

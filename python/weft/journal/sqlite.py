@@ -30,7 +30,7 @@ from weft.model.digest_encoding import NO_DIGEST, Digest
 from weft.model.errors import JournalDamaged, JournalFailed, PositionTaken
 from weft.model.ids import Position
 from weft.model.remedy import with_remedy
-from weft.runtime.durable_sqlite import opening
+from weft.runtime.durable_sqlite import SQLITE_ERRORS, opening
 
 _log = logging.getLogger(__name__)
 
@@ -124,7 +124,7 @@ class SqliteJournal:
 
     async def tail(self) -> Position:
         """The position of the last batch."""
-        return await self._run(lambda: self._tail()[0])
+        return await self._run(lambda: self._read_tail().position)
 
     async def trim(self, before: Position) -> None:
         """Delete every batch before a position. The file keeps its size, and later batches reuse the space."""
@@ -181,7 +181,7 @@ class SqliteJournal:
             return
         try:
             held = _peek(self.path, noted.position)
-        except sqlite3.Error:
+        except SQLITE_ERRORS:
             # The regular opening reports this error.
             return
         if held is None or held == noted:
@@ -209,8 +209,12 @@ class SqliteJournal:
     def _open_note(self, path: Path) -> TailNote:
         """Open the tail note and write the current tail to it."""
         try:
+            tail = self._thread.submit(self._read_tail).result()
             note = TailNote(path)
-            note.reset(self._thread.submit(self._tail).result())
+            note.reset(tail)
+        except JournalFailed:
+            self._thread.submit(self._connection.close).result()
+            raise
         except OSError as error:
             self._thread.submit(self._connection.close).result()
             raise self._not_noted(error) from error
@@ -250,9 +254,9 @@ class SqliteJournal:
                 "SELECT position, parent, digest, body FROM batches WHERE position > ? ORDER BY position LIMIT ?",
                 (after, count_max),
             )
-            rows, is_cut = _first_rows(map(StoredBatch._make, found))
+            rows, is_cut = _first_rows(map(StoredBatch._make, found), path)
             tail, tail_digest = self._tail()
-        except sqlite3.Error as error:
+        except SQLITE_ERRORS as error:
             raise JournalDamaged(
                 f"{path} cannot be read after position {after}: {error}; restore it from a backup",
                 path=path,
@@ -315,7 +319,7 @@ class SqliteJournal:
     def _failing(self, what: str) -> Iterator[None]:
         try:
             yield
-        except sqlite3.Error as error:
+        except SQLITE_ERRORS as error:
             # The lowest eight bits are the general kind of the error.
             kind = getattr(error, "sqlite_errorcode", 0) & 0xFF
             sentence = with_remedy(f"cannot {what} {self.path}: {error}", _ERRNOS.get(kind))
@@ -325,7 +329,9 @@ class SqliteJournal:
 
     def _first(self) -> int:
         (first,) = self._connection.execute("SELECT first FROM tail").fetchone() or (1,)
-        return int(first)
+        if not isinstance(first, int):
+            raise _damaged_tail(self.path)
+        return first
 
     def _digest_at(self, position: Position, first: int) -> Digest | None:
         if position == 0:
@@ -338,14 +344,30 @@ class SqliteJournal:
         return Digest(row[0])
 
     def _oldest(self) -> Position:
-        first, (tail, _) = self._first(), self._tail()
+        with self._failing("read"):
+            first, (tail, _) = self._first(), self._tail()
         return Position(first if first <= tail else 0)
 
+    def _read_tail(self) -> Tail:
+        with self._failing("read"):
+            return self._tail()
+
     def _tail(self) -> Tail:
-        row = self._connection.execute("SELECT position, digest FROM tail").fetchone()
-        if row is None:
-            raise JournalFailed(f"{self.path} has lost the record of its tail", path=str(self.path))
-        return Tail(Position(row[0]), Digest(row[1]))
+        return _tail_in(self._connection, self.path)
+
+
+def _tail_in(connection: sqlite3.Connection, path: Path) -> Tail:
+    """SQLite stores a type with each value, so in a damaged file any column may have any type."""
+    match connection.execute("SELECT position, digest FROM tail").fetchone():
+        case int(position), bytes(digest) if position >= 0:
+            return Tail(Position(position), Digest(digest))
+    raise _damaged_tail(path)
+
+
+def _damaged_tail(path: Path) -> JournalDamaged:
+    return JournalDamaged(
+        f"{path} has lost the record of its tail; run weft ledger rebuild, or restore it from a backup", path=str(path)
+    )
 
 
 def check_layout(path: Path) -> None:
@@ -372,7 +394,7 @@ def holds_nothing(directory: Path) -> bool:
     try:
         noted = read_tail(directory / TAIL_NOTE)
         return (noted is None or noted.position == 0) and _peek(path, Position(0)) == _NOTHING
-    except OSError, sqlite3.Error:
+    except (OSError, JournalDamaged, *SQLITE_ERRORS):
         return False
 
 
@@ -383,17 +405,19 @@ def _peek(path: Path, position: Position) -> Tail | None:
     with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as connection:
         if connection.execute("PRAGMA user_version").fetchone() == (0,):
             return _NOTHING
-        tail = Tail(*connection.execute("SELECT position, digest FROM tail").fetchone())
+        tail = _tail_in(connection, path)
         if tail.position <= position:
             return tail
         row = connection.execute("SELECT digest FROM batches WHERE position = ?", (position,)).fetchone()
     return None if row is None else Tail(position, row[0])
 
 
-def _first_rows(rows: Iterable[StoredBatch]) -> tuple[list[StoredBatch], bool]:
+def _first_rows(rows: Iterable[StoredBatch], path: str) -> tuple[list[StoredBatch], bool]:
     """The rows that one read may return, at least one, and whether there are more."""
     taken, size_bytes = list[StoredBatch](), 0
     for row in rows:
+        if not isinstance(row.body, bytes):
+            raise damaged(path, row.position, "is not stored as bytes")
         size_bytes += len(row.body)
         if taken and size_bytes > JOURNAL_READ_BYTES_MAX:
             return taken, True

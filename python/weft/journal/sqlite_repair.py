@@ -20,6 +20,7 @@ from weft.model.batch import unseal
 from weft.model.digest_encoding import log_digest
 from weft.model.errors import JournalDamaged
 from weft.model.ids import Position
+from weft.runtime.durable_sqlite import SQLITE_ERRORS
 
 _HEADER_BYTES: Final = 32
 _FRAME_BYTES: Final = 24
@@ -81,12 +82,15 @@ def repair_batch(path: Path, position: Position) -> bool:
     """Find and correct a single wrong bit in a batch. Returns whether it succeeded."""
     try:
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-            row = connection.execute("SELECT digest, body FROM batches WHERE position = ?", (position,)).fetchone()
+            # One bit distinguishes text from a blob of the same bytes.
+            row = connection.execute(
+                "SELECT digest, CAST(body AS BLOB) FROM batches WHERE position = ?", (position,)
+            ).fetchone()
             named = connection.execute(
                 "SELECT parent FROM batches WHERE position = ?1 + 1 UNION SELECT digest FROM tail WHERE position = ?1",
                 (position,),
             ).fetchall()
-            if row is None:
+            if row is None or row[1] is None:
                 return False
             digests = {row[0], *(digest for (digest,) in named)}
             for body in _with_one_bit_changed(row[1]):
@@ -97,7 +101,7 @@ def repair_batch(path: Path, position: Position) -> bool:
                         (parent, digest, body, position),
                     )
                     return True
-    except sqlite3.Error, JournalDamaged:
+    except (*SQLITE_ERRORS, JournalDamaged):
         pass
     return False
 

@@ -4,6 +4,10 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
+
+SQLITE_ERRORS: Final = (sqlite3.Error, UnicodeDecodeError)
+"""The second replaces an error whose message quotes bytes of a damaged schema."""
 
 
 @contextmanager

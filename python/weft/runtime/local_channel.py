@@ -19,6 +19,7 @@ from weft.runtime.closing import Closeable
 _HEAD: Final = struct.Struct("<QQ")
 """The length of a message, and the number of its files."""
 _CREDENTIALS: Final = struct.Struct("iII")
+_BYTES_AT_ONCE: Final = 1 << 20
 _FILES_AT_ONCE: Final = 250
 """The kernel passes at most 253 with one call."""
 
@@ -73,12 +74,12 @@ class LocalChannel(Closeable):
             os.close(self.files.pop())
 
     def _read(self, length: int) -> bytearray:
-        content = bytearray(length)
-        rest = memoryview(content)
-        while rest:
-            if not (count := self._socket.recv_into(rest)):
+        """Takes memory only for the bytes that arrive, because the length may be wrong."""
+        content = bytearray()
+        while len(content) < length:
+            if not (piece := self._socket.recv(min(length - len(content), _BYTES_AT_ONCE))):
                 raise _closed()
-            rest = rest[count:]
+            content += piece
         return content
 
 

@@ -244,5 +244,9 @@ def _is_same_version(one: Any, other: Any) -> bool:
 
 
 def _time_ns(header: str | None) -> int | None:
-    parsed = parsedate_tz(header)
-    return None if parsed is None else mktime_tz(parsed) * 10**9
+    """None if the header is missing or invalid."""
+    try:
+        parsed = parsedate_tz(header)
+        return None if parsed is None else mktime_tz(parsed) * 10**9
+    except ValueError, OverflowError:
+        return None

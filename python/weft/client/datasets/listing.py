@@ -5,6 +5,7 @@
 A record is the fields of `Info`, the name, a zero byte, and a link's target. It takes 45 bytes and the name.
 """
 
+import errno
 import os
 import struct
 from bisect import bisect_left
@@ -35,11 +36,13 @@ def encode_listing(entries: Iterable[tuple[str, Info]]) -> bytes:
 
 
 class Listing:
-    """An encoded listing."""
+    """An encoded listing. Its methods raise OSError if the part that they read is damaged."""
 
     def __init__(self, content: bytes) -> None:
         self.content = content
-        (self._count,) = _NUMBER.unpack_from(content)
+        self._count = int.from_bytes(content[: _NUMBER.size], "little")
+        if len(content) < _NUMBER.size * (self._count + 2):
+            raise _damaged()
 
     @cached_property
     def is_complete(self) -> bool:
@@ -57,10 +60,20 @@ class Listing:
         return (entry for entry in entries if entry[0] != IRREGULAR)
 
     def _name(self, number: int) -> bytes:
-        start = _NUMBER.unpack_from(self.content, _NUMBER.size * (number + 1))[0] + _FIELDS.size
-        return self.content[start : self.content.index(0, start)]
+        start, name_end, _ = self._bounds(number)
+        return self.content[start + _FIELDS.size : name_end]
 
     def _info(self, number: int) -> Info:
+        start, name_end, end = self._bounds(number)
+        return Info._make((*_FIELDS.unpack_from(self.content, start), self.content[name_end + 1 : end]))
+
+    def _bounds(self, number: int) -> tuple[int, int, int]:
+        """Where a record begins, where its name ends, and where it ends."""
         start, end = _BOUNDS.unpack_from(self.content, _NUMBER.size * (number + 1))
-        target = self.content[start + _FIELDS.size : end].partition(b"\0")[2]
-        return Info._make((*_FIELDS.unpack_from(self.content, start), target))
+        if end > len(self.content) or (name_end := self.content.find(0, start + _FIELDS.size, end)) < 0:
+            raise _damaged()
+        return start, name_end, end
+
+
+def _damaged() -> OSError:
+    return OSError(errno.EIO, "a listing in the dataset's cache is damaged; use another cache")

@@ -3,11 +3,14 @@
 import json
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote
 
 import pyarrow as pa
+
+from weft.model.decoding import check_nesting
 
 _NULL_KEY: Final = "__HIVE_DEFAULT_PARTITION__"
 _CALENDAR_KEY: Final = re.compile(r"(.*_)?(month|week|day|hour|minute|second|mm?|dd?|hh?)", re.IGNORECASE)
@@ -55,13 +58,13 @@ def common_schema(schemas: Sequence[Any]) -> Any:
 
 def with_pandas_types(schema: Any, parts: Sequence[Any]) -> Any:
     """Correct the dtypes in the first part's metadata, to which `to_pandas` would narrow the columns."""
-    if schema.equals(parts[0]) or (metadata := schema.pandas_metadata) is None:
+    if schema.equals(parts[0]) or (metadata := _pandas_metadata(schema)) is None:
         return schema
     types = dict(zip(schema.names, schema.types, strict=True))
     valid: dict[str, Any] = {}
     for part in reversed(parts):
         unchanged = {field.name for field in part if field.type == types[field.name]}
-        described = (part.pandas_metadata or {}).get("columns", [])
+        described = (_pandas_metadata(part) or {}).get("columns", [])
         valid |= {_field_name(column): column for column in described if _field_name(column) in unchanged}
     inferred = {"pandas_type": "object", "numpy_type": "object", "metadata": None}
     columns = {_field_name(column): column | inferred for column in metadata.get("columns", [])} | valid
@@ -71,7 +74,7 @@ def with_pandas_types(schema: Any, parts: Sequence[Any]) -> Any:
 def lost_index(parts: Sequence[Any]) -> str | None:
     """The name of an index of evenly spaced integers. pandas has it only in the metadata, which describes one part."""
     for part in parts if len(parts) > 1 else ():
-        for index in (part.pandas_metadata or {}).get("index_columns", []):
+        for index in (_pandas_metadata(part) or {}).get("index_columns", []):
             if isinstance(index, dict) and index.get("name") is not None:
                 return str(index["name"])
     return None
@@ -115,6 +118,22 @@ def _map_dictionaries(change: Callable[[Any], Any], field: Any) -> Any:
     if pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind):
         return field.with_type(pa.list_(inner(kind.value_field), getattr(kind, "list_size", -1)))
     return field
+
+
+def _pandas_metadata(schema: Any) -> dict[str, Any] | None:
+    """Raises ValueError unless the fields that are used here have the form that pandas gives them."""
+    if (text := (schema.metadata or {}).get(b"pandas")) is None:
+        return None
+    with suppress(ValueError):
+        check_nesting(text)
+        if (
+            isinstance(metadata := schema.pandas_metadata, dict)
+            and isinstance(metadata.get("index_columns", []), list)
+            and isinstance(columns := metadata.get("columns", []), list)
+            and all(isinstance(column, dict) and "name" in column for column in columns)
+        ):
+            return metadata
+    raise ValueError("the pandas metadata of a part is invalid; write that part again")
 
 
 def _field_name(column: dict[str, Any]) -> str:

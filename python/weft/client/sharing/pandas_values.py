@@ -57,6 +57,8 @@ def unpack(node: Node, unpacker: Unpacker) -> Any:
         case "pandas.DataFrame", columns, index, names, attrs:
             labels = value(index)
             series = {number: _series(column, unpacker) for number, column in enumerate(columns)}
+            if any(len(column) != len(labels) for column in series.values()):
+                raise ValueError("a column and the index differ in length")  # pandas would pad or cut the column.
             frame = pd.DataFrame(series, index=pd.RangeIndex(len(labels)), copy=False)
             frame.index, frame.columns, frame.attrs = labels, value(names), value(attrs)
             return frame

@@ -5,7 +5,6 @@ function, so reading one runs no code of its writer's choice, except for a pickl
 """
 
 import pickle
-import struct
 import sys
 from collections import OrderedDict
 from collections.abc import Callable
@@ -43,7 +42,6 @@ _TEXTS: Final[dict[str, Callable[[str], object]]] = {
     "Decimal": Decimal,
 }
 _SCALAR_MODULES: Final = ("numpy", "ml_dtypes")
-_MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError, struct.error)
 _PART_BYTES: Final = 64 << 20
 _INLINE_BYTES_MAX: Final = 4_096
 _DECIMAL_BITS_MAX: Final = 14_000
@@ -81,11 +79,13 @@ def stored_value(
     try:
         unpacker = Unpacker(content, writable, read, allow_pickle=allow_pickle)
         return unpacker.value(unpacker.root)
-    except WeftError:
+    except WeftError, ImportError, MemoryError, Warning:
         raise
-    except _MALFORMED as error:
+    except Exception as error:  # Each library has its own classes, and pyarrow also uses OSError without a number.
         if allow_pickle:
             raise  # It may come from the user's own classes.
+        if isinstance(error, OSError) and error.errno is not None:
+            raise
         raise BadArgument(f"this value cannot be read ({type(error).__name__}: {error}); share it again") from error
 
 

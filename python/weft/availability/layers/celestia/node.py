@@ -131,7 +131,7 @@ class CelestiaNode:
         except (KeyError, TypeError, ValueError, AttributeError, binascii.Error) as error:
             raise CallFailed(Meaning.UNKNOWN, "the node described a blob in an unknown format") from error
         knows = bool(data) and ((version == 0 and not signer) or (version == 1 and len(signer) == SIGNER_BYTES))
-        if not knows:
+        if not knows or type(version) is not int:
             # A later share version, or an empty blob; ours are neither, so it is from another publisher.
             return ChainBlob(ordinal, data, None)
         return ChainBlob(ordinal, data, share_commitment(self._namespace, data, share_version=version, signer=signer))
@@ -145,6 +145,6 @@ def _header_height(value: Any, method: str) -> int:
 def _height(value: Any, method: str) -> int:
     if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= 19:
         value = int(value)
-    if isinstance(value, bool) or not isinstance(value, int) or value < 0:
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 2**64:
         raise CallFailed(Meaning.UNKNOWN, f"{method} returned no height")
     return value

@@ -65,7 +65,10 @@ CHAIN_CODES: Final = MappingProxyType(
 """Codes of cosmos-sdk and celestia-app (v9) for a transaction that was checked and not accepted. After any other code
 nothing happened, perhaps for a temporary reason such as a higher price or a full mempool.
 """
-_CHAIN_CODE: Final = re.compile(r"(?:broadcast tx error: .* code: |with execution code:? )(\d+)", re.DOTALL)
+_CHAIN_CODE: Final = re.compile(
+    r"(?:\A(?>.*?broadcast tx error: ).* code: |with execution code:? )(\d{1,10})", re.DOTALL
+)
+"""Only the first `broadcast tx error` is tried, so that the time is linear."""
 _TOO_LARGE_CODES: Final = frozenset({21, 11138, 11139, 11142})
 _TOO_LARGE: Final = ("blob: over size limit", "request bigger than maximum", "was answered with 413")
 """Texts with which a node refuses a size."""

@@ -7,7 +7,7 @@ import msgspec
 
 from weft.availability.layers.celestia.node_errors import CallFailed, Meaning, failure_by_status, failure_of
 from weft.model.constants import MIB
-from weft.model.decoding import UNDECODABLE
+from weft.model.decoding import decode_json
 from weft.model.errors import Disconnected, TimedOut, Unreachable
 from weft.runtime.interfaces import Http
 
@@ -39,7 +39,8 @@ class Rpc:
         if isinstance(decoded, dict):
             # A single answer means that the node processed none of the calls.
             return [failure_of(method, decoded)] * len(params)
-        by_number = {one.get("id"): one for one in decoded if isinstance(one, dict)}
+        replies = decoded if isinstance(decoded, list) else []
+        by_number = {one["id"]: one for one in replies if isinstance(one, dict) and isinstance(one.get("id"), int)}
         results: list[Any] = []
         for number in range(len(params)):
             try:
@@ -69,8 +70,8 @@ class Rpc:
 
     def _decode(self, method: str, body: bytes) -> Any:
         try:
-            return msgspec.json.decode(body)
-        except UNDECODABLE as error:
+            return decode_json(body, object)
+        except msgspec.DecodeError as error:
             raise CallFailed(Meaning.UNKNOWN, f"{method}: {self._url} returned invalid JSON") from error
 
 
