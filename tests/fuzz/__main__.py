@@ -1,4 +1,4 @@
-"""`python -m tests.fuzz GROUP --seconds 300`, or `--rounds 200` for a run that its seed determines."""
+"""`python -m tests.fuzz GROUP --seconds 300` of CPU time, or `--rounds 200` for a run that its seed determines."""
 
 import argparse
 import logging
@@ -30,8 +30,8 @@ def main() -> int:
     module = import_module(f"tests.fuzz.{given.group}")
     with tempfile.TemporaryDirectory() as folder:
         _confine(folder)
-        parsers, ends_s = module.parsers(), time.monotonic() + given.seconds
-        findings = fuzz(parsers, given.seed, lambda rounds: rounds < given.rounds or time.monotonic() < ends_s)
+        parsers, ends_s = module.parsers(), time.process_time() + given.seconds
+        findings = fuzz(parsers, given.seed, lambda rounds: rounds < given.rounds or time.process_time() < ends_s)
     counts = ", ".join(f"{count:,} {outcome}" for outcome, count in sorted(findings.counts.items()))
     print(f"{given.group}: {len(parsers)} parsers, seed {given.seed}, {time.process_time():.0f} s of CPU: {counts}")
     for failure, content in findings.failures.items():
