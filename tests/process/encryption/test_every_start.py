@@ -46,7 +46,7 @@ class Site:
 
     def command(self, typed):
         """The variables are in a private file, because `ps` shows those of `env`."""
-        (path := self.ada.home.parent / "variables").touch(0o600)
+        (path := self.ada.home.parent / f"variables-{secrets.token_hex(8)}").touch(0o600)
         path.write_text("".join(f"export {name}={shlex.quote(value)}\n" for name, value in self.variables.items()))
         return "sh", "-c", f"umask 022; . {path}; exec {typed}"
 
