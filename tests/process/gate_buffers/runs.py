@@ -52,7 +52,9 @@ class Case:
 
 def build(folder: Path) -> Path:
     program = folder / "cases"
-    subprocess.run(["cc", FOLDER / "harness.c", FOLDER / "cases.c", "-o", program], check=True)
+    # The cases compare whole structures, including what an initializer leaves out of a union.
+    flags = ["-fzero-init-padding-bits=all"]
+    subprocess.run(["cc", *flags, FOLDER / "harness.c", FOLDER / "cases.c", "-o", program], check=True)
     return program
 
 

@@ -14,6 +14,7 @@ import subprocess
 import sys
 import threading
 import time
+import warnings
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,6 +23,8 @@ AWAY_MIB = 4
 # <asm-generic/mman.h>
 MAP_FIXED = 0x10
 EVICTED_S_MAX = 30
+# The pager's threads make Python warn.
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 
 
 def content(number: int) -> bytes:

@@ -40,11 +40,13 @@ static char *pinned(char *buffer) {
 
 static char *mapped(int flags) { return pinned(mmap(0, MIB, READ_WRITE, flags | MAP_ANONYMOUS, -1, 0)); }
 
-/* If the cache still has the address, the card must have the page that is mapped there. */
+/* If the cache still has the address, the card must have the page that is mapped there. A page that has kept its
+ * content was at most evicted, which a card's pin prevents, and a pipe's reference does not. */
 static void check(const char *way) {
     char sent = 0, *page = cached;
-    if (page && msync(page, PAGE, MS_ASYNC) == 0) *page = 2, (void)!read(card[0], &sent, 1);
-    printf("%s: %s\n", way, !page || sent == 2 ? "current" : "stale");
+    bool is_kept = false;
+    if (page && msync(page, PAGE, MS_ASYNC) == 0) is_kept = *page == 1, *page = 2, (void)!read(card[0], &sent, 1);
+    printf("%s: %s\n", way, !page || is_kept || sent == 2 ? "current" : "stale");
 }
 
 int main(int count, char **words) {

@@ -3,7 +3,10 @@
 import os
 import random
 import sys
+import warnings
 
+# The pager's threads make Python warn.
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 MIB = 1 << 20
 mibs, children = map(int, sys.argv[1:])
 noise = random.Random(1).randbytes(2 * MIB)

@@ -207,7 +207,10 @@ def test_loaded_library_may_start_a_thread_past_the_wrapper(pool):
     ("obstacle", "cause"),
     [
         ("syscall(SYS_arch_prctl, ARCH_SET_GS, environ)", "GS register"),
-        ('((int (*)())dlsym(RTLD_DEFAULT, "clone"))(pause, malloc(65536) + 65536, 0x10f00, 0) < 0', "it has a thread"),
+        (
+            '((int (*)(...))dlsym(RTLD_DEFAULT, "clone"))(pause, malloc(65536) + 65536, 0x10f00, 0) < 0',
+            "it has a thread",
+        ),
     ],
 )
 def test_process_that_cannot_enter_the_gate_is_not_paged(pool, tmp_path, obstacle, cause):
