@@ -31,7 +31,7 @@ LIMITS = {
     "Open grants of a connection": "rust/transport/src/lender/serving/requests.rs:HANDLES_MAX",
     "Extents of a lender": "rust/transport/src/lender/store.rs:EXTENTS_MAX",
     "Path and query": "weft.coordinator_client.call:TARGET_BYTES_MAX",
-    "Server URL": "weft.config.addresses:URL_LENGTH_MAX",
+    "Server URL": "weft.model.constants:URL_LENGTH_MAX",
     "Nodes in a Slurm host list": "weft.cli.job.allocation:NODES_MAX",
     "`machine.json`": "weft.config.machine:SETTINGS_BYTES_MAX",
     "Secret, token": "weft.config.secret_files:FILE_BYTES_MAX",

@@ -75,3 +75,9 @@ def test_wrong_setting_is_refused_without_its_password(text: str, what: str) -> 
         parse_journal(text, "WEFT_JOURNAL")
     assert refusal.value.variable == "WEFT_JOURNAL"
     assert "secret" not in str(refusal.value)
+
+
+def test_overlong_address_is_refused():
+    """Each host would get a copy of the rest."""
+    with pytest.raises(Misconfigured, match="longer than 8,192"):
+        parse_journal(f"postgres://{'a,' * 2_500}a/{'b' * 5_000}", "WEFT_JOURNAL")

@@ -65,3 +65,9 @@ def test_negative_size_is_rejected() -> None:
 )
 def test_format_size(size_bytes: int, text: str) -> None:
     assert format_size(size_bytes) == text
+
+
+def test_long_space_is_refused_in_linear_time():
+    """A quadratic search would take hours."""
+    with pytest.raises(BadArgument):
+        parse_size(f"1{' ' * 3_000_000}5GiB")

@@ -9,11 +9,10 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from weft.config.reading import clean
+from weft.model.constants import URL_LENGTH_MAX
 from weft.model.decoding import decode_count
 from weft.model.errors import Misconfigured
 
-URL_LENGTH_MAX: Final = 8_192
-"""As in common proxies."""
 _HOST_LENGTH_MAX: Final = 255
 _HOSTS_FILE: Final = Path("/etc/hosts")
 

@@ -89,3 +89,6 @@ COORDINATORS_MAX: Final = 16
 
 OUTAGE_TIMEOUT_S_MAX: Final = 2_700
 """The longest outage that can be waited out. A lease may expire 50 minutes after its renewals begin to fail."""
+
+URL_LENGTH_MAX: Final = 8_192
+"""Of a server's URL in a setting, as in common proxies."""

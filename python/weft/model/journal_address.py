@@ -7,6 +7,7 @@ from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit, urlunsplit
 
 import msgspec
 
+from weft.model.constants import URL_LENGTH_MAX
 from weft.model.errors import Misconfigured
 
 _ENCODE: Final = "; in a user or a password write / ? # @ [ ] and % as %2F %3F %23 %40 %5B %5D and %25"
@@ -67,6 +68,8 @@ def parse_journal(text: str, variable: str) -> JournalPlace:
     In a user or a password / ? # @ and % are written as %2F %3F %23 %40 and %25. Raises `Misconfigured` naming the
     variable, and never the password.
     """
+    if len(text) > URL_LENGTH_MAX:
+        raise Misconfigured(f"{variable} is longer than {URL_LENGTH_MAX:,} characters; check it", variable=variable)
     try:
         parts = urlsplit(text.strip())
     except ValueError:

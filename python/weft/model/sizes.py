@@ -17,7 +17,7 @@ _UNIT_BYTES: dict[str, int] = {
     **{f"{letter}b": 1000**power for power, letter in enumerate("kmgtp", start=1)},
 }
 _SIZE_BYTES_MAX: Final = 2**63 - 1
-_SIZE = re.compile(r"\s*([0-9][0-9_]*(?:\.[0-9]*)?(?:[eE]\+?[0-9]+)?)\s*([A-Za-z]*)\s*")
+_SIZE = re.compile(r"\s*([0-9][0-9_]*(?:\.[0-9]*)?(?:[eE]\+?[0-9]+)?)\s*+([A-Za-z]*)\s*")
 
 
 def parse_size(size: "SupportsIndex | float | str") -> int:
