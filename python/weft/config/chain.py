@@ -70,7 +70,7 @@ def check_rules(chain: Chain) -> None:
     if chain.rules != RULES:
         raise Misconfigured(
             f"chain {chain.chain_id} has version {chain.rules} of the rules, and this Weft has {RULES}. To upgrade it, "
-            "run `weft chain pause` on every member, `weft chain found NEW.json` on one, and "
+            "run `weft chain pause` on every member, `weft chain found NEW.json` on the last of them, and "
             f"`{VARIABLE}=NEW.json weft up --restart` on each",
             variable=VARIABLE,
         )

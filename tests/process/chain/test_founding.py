@@ -97,7 +97,7 @@ def test_chain_of_0_5_is_upgraded_by_founding_again(tmp_path):
     with RealChain(tmp_path) as chain:
         first, last = chain.members[0], chain.members[3]
         for command in ("coordinator", "up"):
-            assert "`weft chain found NEW.json` on one" in weft(last, command, WEFT_CHAIN="").stderr
+            assert "`weft chain found NEW.json` on the last" in weft(last, command, WEFT_CHAIN="").stderr
 
         same = weft(last, "chain", "found", str(tmp_path / "same.json"), WEFT_CHAIN="")
         assert "WEFT_CHAIN=same.json weft up --restart" in same.stdout, same.stderr

@@ -285,7 +285,7 @@ def test_pool_of_0_5_is_upgraded_under_its_programs(tmp_path, is_chain):
         settings = path
         if is_chain:
             assert "weft chain found NEW.json" in ada.try_run(*path, "weft", "up", "--restart").stderr
-            for machine in four:
+            for machine in reversed(four):
                 machine.run("weft", "chain", "pause")
             ada.run("weft", "chain", "found", "second.json")
             settings = (*path, f"WEFT_CHAIN={ada.home}/second.json")
