@@ -83,8 +83,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     return True
 
 
-@pytest.fixture(autouse=True)
-def forget_encryption() -> Iterator[None]:
+def _forget_encryption() -> Iterator[None]:
     """A process remembers which secrets are those of encrypted clusters, and tests use the same secrets again."""
     secrets, require = set(), _native.require_encryption
     with pytest.MonkeyPatch.context() as patches:
@@ -94,6 +93,11 @@ def forget_encryption() -> Iterator[None]:
         yield
     for secret in (*secrets, None):
         encryption.require_encryption(secret, is_required=False)
+
+
+# A module's fixtures are set up before those of its first test.
+own_encryption = pytest.fixture(_forget_encryption, autouse=True, scope="module", name="own_encryption")
+fresh_encryption = pytest.fixture(_forget_encryption, autouse=True, name="fresh_encryption")
 
 
 @pytest.fixture(scope="session")

@@ -74,7 +74,6 @@ class Site:
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     monkeypatch.setenv("WEFT_DATA_DIR", str(tmp_path))  # This process is on none of the machines.
-    monkeypatch.setattr("weft.dataplane.encryption._encrypted", set())  # Later tests expect no encrypted cluster.
     with Crew({}, without=OWN_SETTINGS) as crew:
         yield Site(crew)
         for child in crew._children:

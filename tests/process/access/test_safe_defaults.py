@@ -88,7 +88,6 @@ def test_closed_socket_is_nobodys(family, host):
 
 
 def test_own_user_reaches_a_loopback_coordinator_of_another_directory(tmp_path, monkeypatch):
-    monkeypatch.setattr("weft.dataplane.encryption._encrypted", set())
     monkeypatch.setenv("WEFT_DATA_DIR", str(tmp_path / "own"))
     config.create_secret(tmp_path / "own")
     with Coordinator(tmp_path / "other") as coordinator, weft.Client(coordinator.url) as client:
