@@ -18,6 +18,7 @@ MEMBERS_MIN: Final = 4
 """`3f + 1` members tolerate `f` faulty ones."""
 ENGINE_PORT: Final = 26_656
 """CometBFT's own default."""
+_NATURAL: Final = Meta(ge=0, le=2**63 - 1)
 
 
 class ChainMember(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -35,11 +36,11 @@ class ChainMember(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 class Chain(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, dict=True):
     """The members, and the `snapshot` of the state at `position` with which the chain begins."""
 
-    rules: int = RULES
-    founded_ms: int
+    rules: Annotated[int, _NATURAL] = RULES
+    founded_ms: Annotated[int, _NATURAL]
     is_encrypted: bool
     members: Annotated[tuple[ChainMember, ...], Meta(min_length=MEMBERS_MIN, max_length=COORDINATORS_MAX)]
-    position: Position
+    position: Annotated[Position, _NATURAL]
     snapshot: bytes
 
     @cached_property

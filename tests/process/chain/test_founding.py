@@ -178,6 +178,7 @@ def test_wrong_founding_is_refused(tmp_path):
     (tmp_path / "cometbft").write_text("#!/bin/sh\necho 1.0.1\n")
     (tmp_path / "cometbft").chmod(0o755)
     (tmp_path / "cut").write_bytes((tmp_path / "file").read_bytes()[:-9])
+    (tmp_path / "huge").write_text((tmp_path / "file").read_text().replace('"founded_ms":', '"founded_ms":99999999'))
     env = {"WEFT_CHAIN": str(tmp_path / "file"), "WEFT_DATA_DIR": str(tmp_path / "b"), "PATH": "/nowhere"}
     flags = ("--host", "127.0.0.1", "--port", "0")
     for changes, more, words in (
@@ -186,6 +187,7 @@ def test_wrong_founding_is_refused(tmp_path):
         ({"PATH": str(tmp_path)}, (), "reports version '1.0.1'"),
         ({"WEFT_DATA_DIR": str(tmp_path / "e")}, (), "this machine is not a member"),
         ({"WEFT_CHAIN": str(tmp_path / "cut")}, (), "is not a chain file"),
+        ({"WEFT_CHAIN": str(tmp_path / "huge")}, (), "is not a chain file"),
         ({"WEFT_JOURNAL": "nats://db?monitor=none"}, (), "unset WEFT_JOURNAL"),
         ({"WEFT_ACK": "available"}, (), "unset WEFT_ACK"),
         ({}, ("--begin-log",), "its journal is only a cache"),
