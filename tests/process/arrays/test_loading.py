@@ -231,6 +231,7 @@ TENSORS = safetensors.numpy.save(WEIGHTS)
 BAD_FILES = [
     *((whole[:length], "truncated") for whole in (NPY, NPZ, PARQUET, IPC, TENSORS) for length in (40, -9)),
     (NPZ[:9000] + b"?" + NPZ[9001:], "Bad CRC"),
+    (NPZ[: (flags := NPZ.rindex(b"PK\1\2") + 8)] + b"\1" + NPZ[flags + 1 :], "encrypted"),
     (TENSORS.replace(b"[7,50,9]", b"[7,50,8]"), "offsets of the tensor"),
     (TENSORS.replace(b'"I8"', b'"F4"'), "type F4"),
     (saved(lambda file: np.save(file, np.array([{}]))), "Python objects"),

@@ -31,6 +31,8 @@ from weft.model.array import ArrayDescription
 
 _LENGTH_BYTES: Final = {(1, 0): 2, (2, 0): 4, (3, 0): 4}
 HEADER_BYTES_MAX: Final = 1 << 16
+_ENCRYPTED: Final = 1
+"""A flag of a member of a ZIP archive."""
 
 Opener = Callable[[], AbstractContextManager[Any]]
 
@@ -46,6 +48,8 @@ def read_npz(file: BinaryIO) -> dict[str, BlockSource]:
         archive = zipfile.ZipFile(file)
     except zipfile.BadZipFile:
         raise ValueError("the ZIP archive is truncated or damaged; copy it again") from None
+    if any(member.flag_bits & _ENCRYPTED for member in archive.infolist()):
+        raise ValueError("the ZIP archive is encrypted; extract it with its password")
     for name in archive.namelist():
         if name.endswith("data.pkl"):
             raise ValueError("it is a PyTorch checkpoint, which is a pickle; pass the result of torch.load to share()")
