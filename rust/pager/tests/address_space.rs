@@ -292,6 +292,11 @@ fn drop_in_forked_child_does_nothing() {
 fn splitting_a_mapping_during_an_eviction_drops_no_page() {
     const PAGES: u64 = 64;
     let Some(()) = userfaultfd() else { return };
+    if !weft_sys::reclaim::hiding_keeps_pins() {
+        return weft_sys::skipped_tests::skip(
+            "this kernel cannot keep a protected page, so the race aborts the process",
+        );
+    }
     let Some(pager) = window(&Home::fresh(PAGES), RegionMode::Exclusive, &options()) else { return };
     let half = pager.span().part(PAGES as usize / 2 * PAGE, PAGES as usize / 2 * PAGE).expect("inside");
     for round in 1..=200_u8 {
