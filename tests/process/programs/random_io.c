@@ -14,6 +14,7 @@
 #include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/time.h>
 #include <sys/uio.h>
 #include <sys/wait.h>
@@ -123,7 +124,11 @@ static void calls_on_a_file(void) {
         char *at = areas[reads ? WORKERS : 0], *bad = at + below(4) * MIB;
         if (below(2)) lseek(file, below(4) * MIB, SEEK_SET);
         if (is_bad) CHECK(mprotect(bad, PAGE, PROT_NONE) == 0);
+        struct stat before;
+        CHECK(fstat(file, &before) == 0);
         long result = transfer(file, reads, form, at, len, extra);
+        /* On some kernels, tmpfs extends a file to the offset of a write that has copied nothing. */
+        if (!reads && result == -EFAULT) CHECK(ftruncate(file, before.st_size) == 0);
         if (is_bad) CHECK(mprotect(bad, PAGE, PROT_READ | PROT_WRITE) == 0);
         printf(" [%s %d of %ld, flags %o%s]", reads ? "read" : "write", form, len, flags, is_bad ? ", bad page" : "");
         SHOW("result", result), SHOW("position", lseek(file, 0, SEEK_CUR)), SHOW("SIGXFSZ", signals[SIGXFSZ]);
