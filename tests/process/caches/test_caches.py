@@ -143,7 +143,6 @@ def test_write_that_breaks_off_stores_nothing(pool: Pool, cache: weft.Cache, tmp
     wait_until(lambda: cache.write("half", b"whole") and cache.read("half") == b"whole")
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_forked_worker_has_its_own_connections(cache: weft.Cache) -> None:
     cache.write("parent", b"before")
 

@@ -299,7 +299,6 @@ def read_url(url: str, options: dict[str, Any]) -> bytes:
         return opened.read()
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 @pytest.mark.parametrize("query", ["", "?whole"])
 def test_url_is_cached_for_forked_workers(pool: Pool, query: str) -> None:
     pytest.importorskip("aiohttp", reason="`make test-datasets` installs it")
@@ -317,7 +316,6 @@ def test_url_is_cached_for_forked_workers(pool: Pool, query: str) -> None:
     assert Server.requests == {"HEAD": 2}
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 def test_open_file_continues_in_a_forked_child(pool: Pool, file: Path) -> None:
     with cached(pool).open(file) as opened:
         first = opened.read(MIB) + opened.read(MIB)

@@ -31,7 +31,6 @@ class Files(torch.utils.data.Dataset):
             return np.load(file)
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 @pytest.mark.parametrize("immutable", [False, True])
 def test_libraries_read_what_the_source_has(
     pool: Pool, tmp_path: Path, immutable: bool, monkeypatch: pytest.MonkeyPatch
