@@ -227,10 +227,10 @@ sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged af
 
 FUZZ_SECONDS = $(or $(SECONDS),300)
 
-fuzz: build  ## mutated inputs for each group of parsers in Python and Rust, for SECONDS=300; SEED=7 picks other inputs
+fuzz: build  ## mutated inputs for each parser in Python and Rust, for SECONDS=300; SEED=7 picks other inputs
 	@$(SET_UP) tools
-	@for group in $$($(PYTHON) -c 'from tests.fuzz.__main__ import GROUPS; print(*GROUPS)'); do \
-	  $(PYTHON) -m tests.fuzz $$group --seconds $(FUZZ_SECONDS) $(SEED_OPTION); done
+	@$(PYTHON) -m tests.fuzz --list | xargs -P $(or $(WORKERS),1) -I UNIT \
+	  $(PYTHON) -m tests.fuzz UNIT --seconds $(FUZZ_SECONDS) $(SEED_OPTION)
 	@FUZZ_SECONDS=$(FUZZ_SECONDS) SEED=$(SEED) cargo test --quiet $(TESTED_CRATES) --tests -- fuzz --show-output
 
 chaos: build  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies, then failovers, an outage and restarts under jobs; SEED=7 picks who

@@ -42,17 +42,18 @@ def parsers() -> list[Parser]:
             keyring_file.keyring_path(here, _SECRET).name,
             lambda _: keyring_file.read_keyring(here, _SECRET).current,
             Keyring((_SECRET,)).encode(),
+            "keyring",
         ),
-        _file(KEY_FILE, lambda _: read_machine_key(here), b"ab" * 32),
+        _file(KEY_FILE, lambda _: read_machine_key(here), b"ab" * 32, "machine key"),
         _file("tokens", credentials.read_token_file, b'# old\nLLORCH_API_TOKEN="abc,def"\nghi\n'),
         _file("engines/pool.json", _read_handoff, encode(HANDOFF | {"models_available": ["m"]})),
         _file("receipt.json", lambda path: verify_receipt(receipt._read(path, SignedReceipt)), encode(signed)),
     ]
 
 
-def _file(name: str, read: Callable[[Path], object], seed: bytes) -> Parser:
-    (path := Path(name)).parent.mkdir(exist_ok=True)
-    return Parser(name, partial(_write_and_read, path, read), [seed])
+def _file(file: str, read: Callable[[Path], object], seed: bytes, name: str = "") -> Parser:
+    (path := Path(file)).parent.mkdir(exist_ok=True)
+    return Parser(name or file, partial(_write_and_read, path, read), [seed])
 
 
 def _write_and_read(path: Path, read: Callable[[Path], object], content: bytes) -> object:

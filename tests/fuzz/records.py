@@ -171,8 +171,12 @@ def _of_journals() -> list[Parser]:
     return [
         Parser("journal rows", partial(_read_changed_row, closed), rows),
         *(
-            Parser(name, partial(_read_changed_file, files, name), [files[name]])
-            for files, name in ((closed, FILE_NAME), (closed, TAIL_NOTE), (after_kill, f"{FILE_NAME}-wal"))
+            Parser(f"journal {kind}", partial(_read_changed_file, files, name), [files[name]])
+            for kind, files, name in (
+                ("database", closed, FILE_NAME),
+                ("tail", closed, TAIL_NOTE),
+                ("WAL", after_kill, f"{FILE_NAME}-wal"),
+            )
         ),
     ]
 

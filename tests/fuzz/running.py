@@ -20,7 +20,10 @@ CPU_S_MAX = 2.0
 
 @dataclass(frozen=True)
 class Parser:
-    """`seeds` are valid inputs. Without `accepts_seeds`, it depends on a state whether they are accepted."""
+    """An entry: one way into a parser.
+
+    `seeds` are valid inputs. Without `accepts_seeds`, it depends on a state whether they are accepted.
+    """
 
     name: str
     parse: Callable[[bytes], object]

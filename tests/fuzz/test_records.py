@@ -1,4 +1,4 @@
-"""Inputs of the kinds that fuzzing the group `records` has found."""
+"""Inputs of the kinds that fuzzing the module `records` has found."""
 
 import pytest
 

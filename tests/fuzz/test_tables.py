@@ -1,4 +1,4 @@
-"""Inputs of the kinds that fuzzing the group `tables` has found."""
+"""Inputs of the kinds that fuzzing the module `tables` has found."""
 
 from pathlib import Path
 
