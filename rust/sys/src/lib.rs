@@ -15,6 +15,7 @@ pub mod fork;
 pub mod fork_join;
 pub mod granted_files;
 pub mod guarded_copy;
+pub mod held_files;
 pub mod hidden_features;
 pub mod io_rings;
 pub mod lent_memory;

@@ -258,6 +258,23 @@ static void nested_sandbox(void) {
     CHECK(wait(&status) > 0 && dprintf(1, "status %d\n", WEXITSTATUS(status)));
 }
 
+/* As a daemon does. The test kills `weft run` and its watchdog before it sends the line. */
+static void close_all_and_read(void) {
+    char line;
+    closefrom(3);
+    CHECK(dprintf(1, "closed\n") && read(0, &line, 1) == 1);
+    CHECK(zero_pages(data, BYTES) == 0);
+}
+
+/* After a new PID namespace, a process can start no thread, and so no agent. */
+static void without_agent(const char *how) {
+    if (fork()) return await_children();
+    if (strcmp(how, "exit") == 0) atexit(close_all_and_read), pthread_exit(NULL);
+    if (unshare(CLONE_NEWUSER | CLONE_NEWPID)) _exit(dprintf(1, "no namespace\n") < 0);
+    if (strcmp(how, "exec") == 0) execlp("sleep", "sleep", "1", NULL);
+    close_all_and_read();
+}
+
 static int thread_count(void) {
     struct stat tasks;
     CHECK(stat("/proc/self/task", &tasks) == 0);
@@ -380,6 +397,7 @@ int main(int count, char **words) {
     ON("failed-forks") failed_forks();
     ON("other-network") other_network();
     ON("nested-sandbox") nested_sandbox();
+    ON("without-agent") without_agent(words[2]);
     ON("killed") orphan(getpid(), 0, 0);
     ON("killed-at-once") orphan(getpid(), 1, 0);
     ON("supervisor-killed") orphan(getppid(), 0, count > 2);

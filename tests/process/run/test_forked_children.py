@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,8 @@ import pytest
 from tests.process.conftest import PROGRAMS, Pool, lines_of_program
 from tests.process.run.test_preload import WHOLE_S, start
 from tests.process.run.test_preload import pytestmark as pytestmark
+from weft.cli.failure import CommandFailed
+from weft.cli.run.process_tree import descendants
 from weft.cli.run.unservable_programs import needs_gate
 
 ANNOUNCED = ("env", f"WEFT_HIDE_KERNEL_FEATURES=fork,{os.environ.get('WEFT_HIDE_KERNEL_FEATURES', '')}")
@@ -119,6 +122,32 @@ def test_fork_without_handlers_gives_the_child_an_agent_or_fails(pool, program, 
 
 def test_exit_handlers_keep_the_userfaultfd_after_the_agent_has_exited(pool, program):
     assert output_of(pool, program, "last-thread-exits") == ["right"]
+
+
+def skip_without_namespaces():
+    if subprocess.run(["unshare", "--user", "--pid", "true"], capture_output=True, check=False).returncode:
+        pytest.skip("this user may not create namespaces")
+
+
+@pytest.mark.parametrize("how", ["exit", "unshare"])
+def test_process_without_agent_and_descriptors_dies_with_weft_run_and_its_watchdog(pool, program, how):
+    if how == "unshare":
+        skip_without_namespaces()
+    job = start(pool, program, "without-agent", how)
+    job.line_with("closed", WHOLE_S)
+    [watchdog] = [pid for pid in descendants(job.pid) if "$NOTICE" in Path(f"/proc/{pid}/cmdline").read_text()]
+    os.kill(watchdog, signal.SIGKILL)
+    job.kill()
+    with suppress(CommandFailed):
+        job.say("read")
+    # This also waits until the child has closed the output.
+    assert job.wait(WHOLE_S) == -signal.SIGKILL
+    assert [line for line in job.lines if "weft:" not in line] == ["closed"]
+
+
+def test_process_without_agent_survives_its_exec(pool, program):
+    skip_without_namespaces()
+    assert [line for line in output_of(pool, program, "without-agent", "exec") if "weft:" not in line] == ["right"]
 
 
 def test_process_with_evicted_memory_is_stopped_if_its_agent_cannot_rejoin(pool, program):

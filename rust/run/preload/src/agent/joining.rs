@@ -10,7 +10,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use weft_run_protocol::{Connection, Mailbox, Method, Order, Report};
 use weft_sys::granted_files::{MEMORY, PAGEMAP, USERFAULTFD};
 use weft_sys::uffd::{Features, Uffd};
-use weft_sys::{call_pins, files};
+use weft_sys::{call_pins, files, held_files};
 
 use crate::job::state::{Membership, job};
 
@@ -97,9 +97,21 @@ pub struct Link {
 
 impl Link {
     /// Without an agent, the program's own table keeps the userfaultfd and the lifeline. Returns the membership and `is_paging`.
-    pub fn leave_open(self) -> (Membership, bool) {
+    ///
+    /// The program may close them. With evicted pages, which would then read as zeros after the pager's death, the kernel holds
+    /// them too. That delays the exit by some milliseconds.
+    pub fn leave_open(self, has_evicted_pages: bool) -> io::Result<(Membership, bool)> {
+        if has_evicted_pages {
+            held_files::hold(&[self.uffd.as_fd(), self.lifeline.as_fd()]).map_err(|error| {
+                let remedy = "allow io_setup and io_submit, raise fs.aio-max-nr, or raise --local";
+                io::Error::other(format!(
+                    "it can have no further thread, and no Linux AIO ({}); {remedy}",
+                    error.kind()
+                ))
+            })?;
+        }
         std::mem::forget((self.lifeline, self.uffd));
-        (self.membership, self.is_paging)
+        Ok((self.membership, self.is_paging))
     }
 
     /// If the calling thread `is_agent`, it gets its own table of descriptors.

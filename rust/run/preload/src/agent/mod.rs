@@ -32,7 +32,7 @@ pub fn start(process: &mut Process, origin: Origin<'_>) -> Result<bool, String> 
     let started = start_thread(process, origin).or_else(|error| match origin {
         Origin::New => Err(io::Error::other(format!("cannot start a thread: {error}"))),
         // Its faults must be served, even if nothing can be evicted from it.
-        _ => Ok(threads::outside_gate(|| Link::join(origin, false).map(Link::leave_open))),
+        _ => Ok(threads::outside_gate(|| Link::join(origin, false)?.leave_open(process.phase == Phase::Evicted))),
     });
     let (membership, is_paging) = started.and_then(|joined| joined).map_err(|error| obstacles::explain(&error))?;
     process.membership = Some(membership);
@@ -88,8 +88,10 @@ pub fn dismiss_for_exit() {
     access.process(|process| {
         let Some(membership) = process.membership.filter(|_| process.phase == Phase::Evicted) else { return };
         let _limit = obstacles::RaisedFileLimit::to_maximum();
-        let join = |welcome| threads::outside_gate(|| Link::join(Origin::Known(&welcome, membership), false));
-        if let Err(error) = Welcome::request_as_known().and_then(join).map(Link::leave_open) {
+        let join = |welcome| {
+            threads::outside_gate(|| Link::join(Origin::Known(&welcome, membership), false)?.leave_open(true))
+        };
+        if let Err(error) = Welcome::request_as_known().and_then(join) {
             obstacles::stop(&format!("its exit handlers could not be paged: {}", obstacles::explain(&error)));
         }
     });
