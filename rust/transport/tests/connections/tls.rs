@@ -394,6 +394,19 @@ fn unfinished_handshakes_do_not_block_others() {
 }
 
 #[test]
+fn unproved_connections_do_not_fill_a_small_table() {
+    let small = ServerConfig { connections_max: 32, handshake_deadline: Duration::from_secs(600), ..config(0) };
+    let server = lender_with(Some(Certificates::shared().tls("lender")), small);
+    let count =
+        |name: &str| server.counters().list().iter().find(|(known, _)| known == name).map_or(0, |(_, count)| *count);
+    let idlers: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(server.address()).expect("it listens")).collect();
+    until(|| count("connections_turned_away") >= 100 - 24);
+    let back = Attachment::of(borrower_under_tls(), server.address()).exchange(b"in between", soon()).unwrap();
+    assert_eq!(back, b"in between");
+    drop(idlers);
+}
+
+#[test]
 fn tls_carries_concurrent_transfers() {
     let server = lender_under_tls();
     let address = server.address();

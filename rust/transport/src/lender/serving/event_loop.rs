@@ -20,6 +20,7 @@ use weft_wire::Refusal;
 
 use super::Counters;
 use super::connection::{Connection, Turn};
+use super::server_config::ServerConfig;
 use super::server_state::Shared;
 use crate::Spin;
 use crate::connections::base_stream::BaseStream;
@@ -120,6 +121,7 @@ pub struct EventLoop {
     spin: Spin,
     /// When something last moved, or the current wait began.
     idle_since: Instant,
+    unproved_max: usize,
     handshake_deadline: Duration,
     drain_deadline: Duration,
 }
@@ -129,9 +131,8 @@ impl EventLoop {
         index: usize,
         shared: Arc<Shared>,
         mailbox: Arc<Mailbox>,
-        spin: Duration,
-        handshake_deadline: Duration,
-        drain_deadline: Duration,
+        config: &ServerConfig,
+        loops_max: usize,
     ) -> std::io::Result<Self> {
         let poller = Poller::new()?;
         poller.add(mailbox.waker.as_fd(), TOKEN_WAKER, Interest::READ)?;
@@ -147,10 +148,12 @@ impl EventLoop {
             queued: VecDeque::new(),
             turned_away_before: 0,
             shortages_before: 0,
-            spin: Spin::new(spin).that_serves().that_checks_cpu(),
+            spin: Spin::new(config.spin).that_serves().that_checks_cpu(),
             idle_since: clock::now(),
-            handshake_deadline,
-            drain_deadline,
+            // A quarter of the table is always left to proved connections.
+            unproved_max: (config.connections_max * 3 / 4 / loops_max).clamp(1, UNPROVED_MAX),
+            handshake_deadline: config.handshake_deadline,
+            drain_deadline: config.drain_deadline,
         })
     }
 
@@ -371,7 +374,7 @@ impl EventLoop {
     fn make_room_for_unproved(&mut self) {
         let unproved = self.connections.iter().filter(|(_, connection)| !connection.is_proved());
         let (count, oldest) = (unproved.clone().count(), unproved.map(|(token, _)| *token).min());
-        if count >= UNPROVED_MAX
+        if count >= self.unproved_max
             && let Some(oldest) = oldest
         {
             Counters::add(&self.shared.counters.connections_turned_away, 1);

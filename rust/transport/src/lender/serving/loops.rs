@@ -29,14 +29,8 @@ impl Loops {
     /// Starts another one.
     pub fn start(&self, shared: &Arc<Shared>, config: &ServerConfig) -> io::Result<Arc<Mailbox>> {
         let (mut loops, mailbox) = (self.0.write_unpoisoned(), Arc::new(Mailbox::new()?));
-        let event_loop = EventLoop::new(
-            loops.len(),
-            Arc::clone(shared),
-            Arc::clone(&mailbox),
-            config.spin,
-            config.handshake_deadline,
-            config.drain_deadline,
-        )?;
+        let event_loop =
+            EventLoop::new(loops.len(), Arc::clone(shared), Arc::clone(&mailbox), config, Self::limit(shared))?;
         let thread =
             thread::Builder::new().name(format!("weft-serve-{}", loops.len())).spawn(move || event_loop.run())?;
         loops.push((Arc::clone(&mailbox), Some(thread)));
