@@ -1,6 +1,7 @@
 """A coordinator and a lender in 512 MiB survive stalled and oversized requests on all connections, and serve others."""
 
 import secrets
+import shutil
 import sys
 
 import pytest
@@ -28,9 +29,9 @@ def confined():
         yield "sh", "-c", f'echo $$ >{folder}/cgroup.procs && exec "$@"', "sh", sys.executable
 
 
-def stalling(*arguments):
+def stalling(*arguments, **variables):
     command = (sys.executable, str(PROGRAMS / "stalling.py"), *map(str, arguments))
-    return Service("stalling", command, environment(WEFT_SECRET=SECRET), "stalled")
+    return Service("stalling", command, environment(WEFT_SECRET=SECRET, **variables), "stalled")
 
 
 def keep_asking(clients, ask):
@@ -52,9 +53,11 @@ def test_coordinator(confined, tmp_path):
         assert (coordinator.is_alive, "Traceback" in coordinator.log) == (True, False)
 
 
-def test_lender(confined, tmp_path):
-    """The stalling clients cannot encrypt."""
-    port, settings = free_port(), {"WEFT_SECRET": SECRET, "WEFT_ENCRYPTION": "off", "WEFT_TRANSPORT": "tcp"}
+@pytest.mark.parametrize("encryption", ["on", "off"])
+def test_lender(confined, tmp_path, encryption):
+    if encryption == "on" and not shutil.which("openssl"):
+        pytest.skip("needs openssl")
+    port, settings = free_port(), {"WEFT_SECRET": SECRET, "WEFT_ENCRYPTION": encryption, "WEFT_TRANSPORT": "tcp"}
     with Coordinator(tmp_path, **settings) as coordinator:
         command = (*confined, "-m", "weft.agent", "--lend", "64MiB", "--name", "ada", "--port-first", str(port))
         variables = environment(WEFT_COORDINATOR=coordinator.url, WEFT_DATA_DIR=str(tmp_path), **settings)
@@ -69,6 +72,8 @@ def test_lender(confined, tmp_path):
                 with weft.connect(coordinator.url, secret=SECRET, outage_timeout=DEADLINE_S) as newcomer:
                     assert (newcomer.array("kept")[:: 4 << 10] == 7).all()
 
-            with stalling("wire", port, 300, cluster.ask(cluster.coordinator.cluster_id()).hex()) as clients:
+            cluster_id = cluster.ask(cluster.coordinator.cluster_id()).hex()
+            with stalling("wire", port, 300, cluster_id, WEFT_ENCRYPTION=encryption) as clients:
                 keep_asking(clients, read)
+                assert int(clients.log.split()[-1]) > 200, "the stalling clients were not admitted"
             assert node.is_alive

@@ -3,22 +3,30 @@
 Arguments: `http` or `wire`, a port, the number of connections, and for `wire` the cluster's id.
 """
 
+import base64
+import functools
 import hmac
 import itertools
 import os
 import resource
 import select
+import shlex
 import socket
 import ssl
 import struct
+import subprocess
 import sys
+import tempfile
 import zlib
 from contextlib import suppress
+from pathlib import Path
 
 from weft.model.grant import http_token
 
 MIB = 1 << 20
 SECRET = os.environ["WEFT_SECRET"].encode()
+HANDSHAKE_KEY = hmac.digest(SECRET, b"weft/1 hello", "sha256")
+ED25519_KEY_START = bytes.fromhex("302e020100300506032b657004220420")  # PKCS #8
 TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
 
@@ -61,13 +69,34 @@ def shake_hands(connection):
     hello = bytes.fromhex(sys.argv[4]) + os.urandom(32) + struct.pack("<Q", 7) + b"stalling"
     theirs = exchange(1, hello)
     proved = b"weft hello 1 client" + struct.pack("<Q", len(hello)) + hello + theirs[:32] + theirs[64:]
-    exchange(3, hmac.digest(hmac.digest(SECRET, b"weft/1 hello", "sha256"), proved, "sha256"))
+    exchange(3, hmac.digest(HANDSHAKE_KEY, proved, "sha256"))
+
+
+@functools.cache
+def member_tls():
+    """With a certificate that is derived from the secret, as docs/internals/wire.md describes."""
+    with tempfile.TemporaryDirectory() as folder:
+        for name, purpose in {"ca": b"authority", "member": b"holder"}.items():
+            seed = hmac.digest(HANDSHAKE_KEY, b"weft/1 tls %s member.weft.invalid" % purpose, "sha256")
+            key = base64.b64encode(ED25519_KEY_START + seed).decode()
+            Path(folder, f"{name}.key").write_text(f"-----BEGIN PRIVATE KEY-----\n{key}\n-----END PRIVATE KEY-----\n")
+        for arguments in (
+            "-key ca.key -subj '/CN=Weft cluster secret' -out ca.pem",
+            "-key member.key -subj /CN=member -CA ca.pem -CAkey ca.key -out member.pem "
+            "-addext subjectAltName=DNS:member.weft.invalid -addext basicConstraints=CA:FALSE",
+        ):
+            subprocess.run(["openssl", "req", "-x509", *shlex.split(arguments)], cwd=folder, check=True)
+        TLS.load_cert_chain(f"{folder}/member.pem", f"{folder}/member.key")
+    return TLS
 
 
 MESSAGE = frame(5, 8 * MIB, 99) + bytes(8 * MIB - 1)
 
 
 def stall_wire(connection, number):
+    if os.environ["WEFT_ENCRYPTION"] == "on":
+        connection.sendall(frame(1, 0, 4))
+        connection = member_tls().wrap_socket(connection)
     shake_hands(connection)
     return connection, MESSAGE if number % 8 else frame(5, 1 << 30, 99)
 
