@@ -231,7 +231,7 @@ fuzz: build  ## mutated inputs for each parser in Python and Rust, for SECONDS=3
 	@$(SET_UP) tools
 	@$(PYTHON) -m tests.fuzz --list | xargs -P $(or $(WORKERS),1) -I UNIT \
 	  $(PYTHON) -m tests.fuzz UNIT --seconds $(FUZZ_SECONDS) $(SEED_OPTION)
-	@FUZZ_SECONDS=$(FUZZ_SECONDS) SEED=$(SEED) cargo test --quiet $(TESTED_CRATES) --tests -- fuzz --show-output
+	@FUZZ_SECONDS=$(FUZZ_SECONDS) SEED=$(SEED) cargo test --quiet $(TESTED_CRATES) --tests -- fuzz --show-output --test-threads 1
 
 chaos: build  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies, then failovers, an outage and restarts under jobs; SEED=7 picks who
 	@$(SET_UP) tools postgres

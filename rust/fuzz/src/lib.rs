@@ -1,12 +1,13 @@
 //! A seeded mutation fuzzer, for the tests of other crates. Their names begin with `fuzz`, by which `make fuzz` finds them.
 //!
-//! `SEED` says where to begin, and `SEEDS` how many inputs to try. With `FUZZ_SECONDS`, a test runs for that long instead.
+//! `SEED` says where to begin, and `SEEDS` how many inputs to try. With `FUZZ_SECONDS`, a test runs until the process has used that
+//! much CPU time instead, so run one test at a time.
 
 mod allocations;
 mod mutations;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub use mutations::Random;
 use rustix::time::{ClockId, clock_gettime};
@@ -22,8 +23,10 @@ pub fn seeds(count: u64) -> impl Iterator<Item = u64> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let first = number("SEED").unwrap_or(0);
     let end = first + number("SEEDS").unwrap_or(count);
-    let deadline = number("FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    (first..).take_while(move |seed| deadline.map_or(*seed < end, |deadline| Instant::now() < deadline))
+    let deadline =
+        number("FUZZ_SECONDS").map(|seconds| cpu_time(ClockId::ProcessCPUTime) + Duration::from_secs(seconds));
+    (first..)
+        .take_while(move |seed| deadline.map_or(*seed < end, |deadline| cpu_time(ClockId::ProcessCPUTime) < deadline))
 }
 
 /// Gives `parse` mutations of the `valid` inputs.
@@ -35,20 +38,27 @@ pub fn fuzz(valid: &[Vec<u8>], mut parse: impl FnMut(&[u8])) {
     for seed in seeds(SEEDS_BY_DEFAULT) {
         let input = Random(seed).mutation_of(valid);
         let allocated_before = allocations::total_bytes();
-        let time_before = cpu_time();
+        let time_before = cpu_time(ClockId::ThreadCPUTime);
         let has_returned = catch_unwind(AssertUnwindSafe(|| parse(&input))).is_ok();
         assert!(has_returned, "seed {seed} panics: {input:02x?}");
         let allocated = allocations::total_bytes().wrapping_sub(allocated_before);
         assert!(allocated <= ALLOCATED_BYTES_MAX, "seed {seed} allocates {allocated} bytes: {input:02x?}");
-        assert!(cpu_time() - time_before <= CPU_TIME_MAX, "seed {seed} takes too long: {input:02x?}");
+        assert!(
+            cpu_time(ClockId::ThreadCPUTime) - time_before <= CPU_TIME_MAX,
+            "seed {seed} takes too long: {input:02x?}"
+        );
         count += 1;
     }
     let test = std::thread::current();
-    println!("{}: {count} inputs, {} s of CPU", test.name().unwrap_or("fuzz"), cpu_time().as_secs());
+    println!(
+        "{}: {count} inputs, {} s of CPU",
+        test.name().unwrap_or("fuzz"),
+        cpu_time(ClockId::ThreadCPUTime).as_secs()
+    );
 }
 
-fn cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().expect("it is not negative")
+fn cpu_time(clock: ClockId) -> Duration {
+    clock_gettime(clock).try_into().expect("it is not negative")
 }
 
 #[cfg(test)]
