@@ -17,6 +17,7 @@ from weft.journal import Journal
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured
 from weft.model.ids import Position
 from weft.receipts import SigningKey
+from weft.receipts.signing_keys import parse_public_key
 from weft.runtime.closing import closing
 
 _PUBLISHER: Final = "publisher"
@@ -24,7 +25,10 @@ _PUBLISHER: Final = "publisher"
 
 
 async def check_journal(notes: Notes, cursors: Cursors, tail: Position, key: SigningKey) -> None:
-    """Check that a journal with this tail may be continued with this key. Raises `JournalDamaged`, `Misconfigured`."""
+    """Check that a journal with this tail may be continued with this key.
+
+    Raises `JournalDamaged`, `Misconfigured`, `PendingFailed`.
+    """
     known = max(cursors.acknowledged, cursors.available)
     if known > tail:
         raise JournalDamaged(
@@ -34,7 +38,9 @@ async def check_journal(notes: Notes, cursors: Cursors, tail: Position, key: Sig
         )
     if not notes.get(_PUBLISHER):
         await notes.put({_PUBLISHER: key.public.hex()})
-    elif bytes.fromhex(notes.get(_PUBLISHER)) not in key.lineage:
+    elif (publisher := parse_public_key(notes.get(_PUBLISHER))) is None:
+        raise notes.damaged(f"the note {_PUBLISHER!r} is no key")
+    elif publisher not in key.lineage:
         raise Misconfigured(
             "this data directory's log was shipped with a different secret, and continuing with this one would "
             "prevent a rebuild; set WEFT_SECRET to the previous one, or choose another data directory",

@@ -25,8 +25,8 @@ class Anchor:
 
     @property
     def position(self) -> Position:
-        """Batches up to here may be signed with an earlier key."""
-        return Position(int(self._notes.get(ANCHOR_NOTE).partition(" ")[2] or 0))
+        """Batches up to here may be signed with an earlier key. Raises `PendingFailed`."""
+        return Position(self._notes.count_in(ANCHOR_NOTE, self._notes.get(ANCHOR_NOTE).partition(" ")[2]))
 
     async def record(self, public: bytes, position: Position) -> None:
         """Note that the layers have the state at a position under this key. Raises `PendingFailed`."""

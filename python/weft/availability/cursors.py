@@ -14,7 +14,7 @@ when the journal has another log, or when another layer is configured in a role 
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -24,6 +24,8 @@ from weft.availability.notes import Notes, Statement
 from weft.journal import Journal
 from weft.model.availability import LAYER_BLOB_BYTES_MAX, Role
 from weft.model.batch import SealedBatch
+from weft.model.constants import COUNT_MAX
+from weft.model.decoding import decode_json
 from weft.model.errors import PendingFailed
 from weft.model.ids import ClusterId, Position
 from weft.receipts import SigningKey
@@ -39,6 +41,7 @@ _PRIMARY: Final = "shipped"
 _ACKNOWLEDGED: Final = "acknowledged"
 """The note with the highest position that was ever available, in the same form."""
 _STRETCHES: Final = "stretches"
+_Listed = Annotated[int, msgspec.Meta(ge=1, le=COUNT_MAX)]
 
 
 class Stretch(msgspec.Struct, kw_only=True):
@@ -51,16 +54,16 @@ class Stretch(msgspec.Struct, kw_only=True):
 
 
 class Cursors:
-    """The cursors that a disk has. They apply to the running coordinator after `begin`."""
+    """The cursors that a disk has. They apply to the running coordinator after `begin`. Raises `PendingFailed`."""
 
     def __init__(self, notes: Notes) -> None:
         self._notes = notes
-        self.cluster, self.primary = _parse(notes.get(_PRIMARY))
+        self.cluster, self.primary = _read_cursor(notes, _PRIMARY)
         """The cluster's id in hex, and the primary's cursor."""
-        cluster, acknowledged = _parse(notes.get(_ACKNOWLEDGED))
+        cluster, acknowledged = _read_cursor(notes, _ACKNOWLEDGED)
         self.acknowledged = max(self.primary, acknowledged if cluster == self.cluster else Position(0))
         """How far writes were acknowledged, also by layers that were replaced since."""
-        self.stretches = msgspec.json.decode(notes.get(_STRETCHES) or "[]", type=list[Stretch])
+        self.stretches = _read_stretches(notes)
         self._read_listed_batches()
         self.synced = self.primary
         """The primary's cursor on the disk. The journal must keep every later batch."""
@@ -171,7 +174,7 @@ class Cursors:
     def _read_listed_batches(self) -> None:
         """Convert the rows of formats 1 to 7, which listed each batch that the primary lacked, to cursors."""
         query = "SELECT position, source, commitment FROM pending WHERE position IS NOT NULL ORDER BY position"
-        if not (rows := self._notes.ask_at_start(query)):
+        if not (rows := self._notes.ask_at_start(query, row=tuple[_Listed, Role, str])):
             return
         self.primary, self.stretches = min(self.primary, Position(rows[0][0] - 1)), []
         for position, source, commitment in rows:
@@ -180,9 +183,19 @@ class Cursors:
                 break
             continues = self.stretches and self.stretches[-1].role == source and self.stretches[-1].last >= position - 1
             first = self.stretches.pop().first if continues else position
-            self.stretches.append(Stretch(role=Role(source), first=first, last=position, proof=commitment))
+            self.stretches.append(Stretch(role=source, first=first, last=position, proof=commitment))
 
 
-def _parse(note: str) -> tuple[str, Position]:
-    cluster, _, position = note.partition(" ")
-    return cluster, Position(int(position) if position.isdigit() else 0)
+def _read_cursor(notes: Notes, name: str) -> tuple[str, Position]:
+    cluster, _, position = notes.get(name).partition(" ")
+    return cluster, Position(notes.count_in(name, position))
+
+
+def _read_stretches(notes: Notes) -> list[Stretch]:
+    try:
+        stretches = decode_json(notes.get(_STRETCHES) or "[]", list[Stretch])
+    except msgspec.DecodeError as error:
+        raise notes.damaged(f"the note {_STRETCHES!r} is invalid ({error})") from error
+    if not all(0 < stretch.first <= stretch.last <= COUNT_MAX for stretch in stretches):
+        raise notes.damaged(f"the note {_STRETCHES!r} has an impossible position")
+    return stretches

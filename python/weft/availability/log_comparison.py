@@ -27,6 +27,7 @@ from weft.journal import Journal
 from weft.journal.snapshot_lineage import Relation, RunLineage, SnapshotLineage, compare_lineages
 from weft.journal.snapshot_store import unseal_snapshot
 from weft.model.batch import SealedBatch, abandoned_by, unseal
+from weft.model.decoding import decode_json
 from weft.model.digest_encoding import Digest
 from weft.model.errors import JournalDamaged, JournalTrimmed, SnapshotDamaged
 from weft.model.ids import ClusterId, Position, Term
@@ -266,7 +267,7 @@ class _Note(msgspec.Struct, frozen=True, kw_only=True):
 async def read_cursor(notes: Notes, comparison: LogComparison, layer: Layer) -> Cursor:
     """Where to continue comparing a layer; its beginning if the note is of another layer or another journal."""
     try:
-        note = msgspec.json.decode(notes.get(_note_name(layer)), type=_Note)
+        note = decode_json(notes.get(_note_name(layer)), _Note)
         is_ours = note.identity == layer.identity and await comparison.has(
             note.position, Digest(bytes.fromhex(note.digest))
         )

@@ -13,8 +13,11 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from weft.journal.sqlite_repair import was_cut_by_copying
 from weft.journal.tail_note import Tail, TailNote, read_tail
+from weft.model.decoding import decode_count
 from weft.model.digest_encoding import NO_DIGEST
 from weft.model.errors import PendingFailed
 from weft.model.ids import Position
@@ -80,27 +83,44 @@ class Notes:
                     self._connection.executescript(_SCHEMA)
                 elif layout != _LAYOUT:
                     raise PendingFailed(f"{self.path} has layout {layout}; this Weft reads {_LAYOUT}", path=self.path)
-                self._notes: dict[str, str] = dict(self._connection.execute("SELECT name, value FROM notes"))
+                self._notes: dict[str, str] = dict(
+                    self.ask_at_start("SELECT name, value FROM notes", row=tuple[str, str])
+                )
+                commits = self.count_in(_COMMITS, self.get(_COMMITS))
                 if directory is not None:
                     self._tail = TailNote(Path(f"{self.path}.tail"))
-                    self._tail.reset(Tail(Position(int(self.get(_COMMITS) or 0)), NO_DIGEST))
+                    self._tail.reset(Tail(Position(commits), NO_DIGEST))
 
     def get(self, name: str) -> str:
         """The note with this name; empty if there is none."""
         return self._notes.get(name, "")
 
+    def count_in(self, name: str, text: str) -> int:
+        """The number in a part of the note with this name; 0 if that is empty."""
+        if (count := decode_count(text or "0")) is None:
+            raise self.damaged(f"the note {name!r} has no valid number")
+        return count
+
+    def damaged(self, cause: str) -> PendingFailed:
+        """The error for content that Weft cannot have written. SQLite has no checksums that would notice it."""
+        return PendingFailed(f"{self.path} is damaged: {cause}{_REMEDY}", path=self.path)
+
     async def put(self, notes: Mapping[str, str], *statements: Statement, synced: bool = True) -> None:
         """Store notes and run statements, all or none. Without `synced`, a power cut may undo it."""
         await self._run(lambda: self._commit(dict(notes), statements, synced))
 
-    async def ask(self, query: str, *values: object) -> list[Any]:
-        """The rows of a query."""
-        return await self._run(lambda: self.ask_at_start(query, *values))
+    async def ask(self, query: str, *values: object, row: Any = tuple) -> list[Any]:
+        """The rows of a query, each converted to the type `row`."""
+        return await self._run(lambda: self.ask_at_start(query, *values, row=row))
 
-    def ask_at_start(self, query: str, *values: object) -> list[Any]:
+    def ask_at_start(self, query: str, *values: object, row: Any = tuple) -> list[Any]:
         """The same without a thread, before any other use of the file."""
         with self._failing("cannot be read"):
-            return self._connection.execute(query, values).fetchall()
+            rows = self._connection.execute(query, values).fetchall()
+        try:
+            return [msgspec.convert(one, row) for one in rows]
+        except msgspec.ValidationError as error:
+            raise self.damaged(f"a row is invalid ({error})") from error
 
     async def keep_copy(self) -> str:
         """Copy the file to a free name beside it, and return that."""
@@ -127,7 +147,7 @@ class Notes:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     def _commit(self, notes: dict[str, str], statements: tuple[Statement, ...], synced: bool) -> None:
-        commits = Position(int(self.get(_COMMITS) or 0) + 1)
+        commits = Position(self.count_in(_COMMITS, self.get(_COMMITS)) + 1)
         if synced:
             notes[_COMMITS] = str(commits)
         with self._failing("cannot be written"):
@@ -154,10 +174,10 @@ class Notes:
                 is_empty = connection.execute("PRAGMA user_version").fetchone() == (0,)
                 query = "SELECT value FROM notes WHERE name = ?"
                 row = None if is_empty else connection.execute(query, (_COMMITS,)).fetchone()
-        except OSError, sqlite3.Error:
+        except OSError, sqlite3.Error, UnicodeDecodeError:
             # The regular opening reports this error.
             return
-        count = 0 if row is None else int(row[0])
+        count = 0 if row is None else self.count_in(_COMMITS, str(row[0]))
         if count < noted.position and not was_cut_by_copying(path, tail_path):
             raise PendingFailed(
                 f"{path} has lost the last {noted.position - count} of its {noted.position} changes: it is truncated, "
@@ -169,7 +189,11 @@ class Notes:
     def _failing(self, what: str) -> Iterator[None]:
         try:
             yield
+        except UnicodeDecodeError as error:
+            raise self.damaged("its schema is not valid UTF-8") from error
         except (sqlite3.Error, OSError) as error:
+            if str(error).startswith("Could not decode to UTF-8"):
+                raise self.damaged("a text is not valid UTF-8") from error
             is_damaged = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
             raise PendingFailed(
                 f"{self.path} {what}: {error}{_REMEDY if is_damaged else ''}", path=self.path

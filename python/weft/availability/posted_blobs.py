@@ -40,7 +40,8 @@ _SETTLE: Final = (
     "DELETE FROM pending WHERE sequence = ?1",
 )
 _FORGET: Final = "DELETE FROM settled WHERE sequence <= (SELECT max(sequence) FROM settled) - ?"
-COUNTS: Final = "SELECT pending, stuck FROM counts"
+_COUNTS: Final = "SELECT max(pending), max(stuck) FROM counts"
+"""If the only row is missing, this gives a row of NULLs, which is refused."""
 
 
 class Placed(NamedTuple):
@@ -127,12 +128,15 @@ class PostedBlobs:
     async def pending(self, after: int, count_max: int, is_stuck: bool | None = None) -> list[PendingBlob]:
         """The listed blobs after a sequence number: all, only stuck ones, or only the others."""
         rows = await self._notes.ask(_READ, after, is_stuck, count_max)
-        return [msgspec.convert(dict(zip(_COLUMNS, row, strict=True)), PendingBlob, strict=False) for row in rows]
+        try:
+            return [msgspec.convert(dict(zip(_COLUMNS, row, strict=True)), PendingBlob, strict=False) for row in rows]
+        except msgspec.ValidationError as error:
+            raise self._notes.damaged(f"a listed blob is invalid ({error})") from error
 
     async def settled(self, count_max: int) -> list[tuple[Commitment, Role]]:
         """Blobs that were copied to the primary, with their fallbacks; newest first."""
-        rows = await self._notes.ask("SELECT commitment, source FROM settled ORDER BY sequence DESC LIMIT ?", count_max)
-        return [(commitment, Role(source)) for commitment, source in rows]
+        query = "SELECT commitment, source FROM settled ORDER BY sequence DESC LIMIT ?"
+        return await self._notes.ask(query, count_max, row=tuple[Commitment, Role])
 
     async def run(self) -> None:
         """Copy listed blobs whenever the primary works, with growing pauses after failures, until cancelled."""
@@ -164,7 +168,7 @@ class PostedBlobs:
 
     async def count(self) -> None:
         """Publish the length of the list."""
-        ((posted, stuck),) = await self._notes.ask(COUNTS)
+        ((posted, stuck),) = await self._notes.ask(_COUNTS, row=tuple[int, int])
         self._state.update(posted=posted, posted_stuck=stuck)
 
     async def _post_to(self, role: Role, blob: bytes, within_s: float) -> Placed:
@@ -208,3 +212,9 @@ def _works(now: Routing) -> bool:
 
 def _has_work(now: Routing) -> bool:
     return _works(now) and now.posted > now.posted_stuck
+
+
+def has_listed_blobs(notes: Notes) -> bool:
+    """Whether the list has a row, before any other use of the file. Raises `PendingFailed`."""
+    ((posted, _),) = notes.ask_at_start(_COUNTS, row=tuple[int, int])
+    return bool(posted)

@@ -26,7 +26,7 @@ from weft.availability.fork_guard import ForkGuard
 from weft.availability.health_checks import Monitor
 from weft.availability.layer import Commitment, Layer, commit_to, ordered
 from weft.availability.notes import Notes
-from weft.availability.posted_blobs import COUNTS, PostedBlobs, Report
+from weft.availability.posted_blobs import PostedBlobs, Report, has_listed_blobs
 from weft.availability.primary_repair import Held, Lacking, mend_primary
 from weft.availability.shipping import AVAILABLE_MS_MAX, Shipping
 from weft.availability.shipping_checkpoint import CHECKPOINT_MS, ShippingCheckpoint
@@ -95,7 +95,7 @@ class LogAvailability:
             for role, layer in layers.items()
         }
         self._primary = self.layers[Role.PRIMARY]
-        has_pending = cursors.available > cursors.primary or self.notes.ask_at_start(COUNTS)[0][0] > 0
+        has_pending = cursors.available > cursors.primary or has_listed_blobs(self.notes)
         names = {role: layer.name for role, layer in layers.items()}
         self.state = state = AvailabilityState(names, policy.thresholds, clock, log, metrics, has_pending=has_pending)
         self.monitor = Monitor(self.layers, state, policy.thresholds, policy.interval_ms, log)

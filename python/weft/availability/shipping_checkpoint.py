@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from weft.journal import SharedJournal
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
@@ -53,7 +54,7 @@ class ShippingCheckpoint:
             checkpoint = _decoder.decode(await self._journal.last_note())
             if checkpoint.layer in self._known_as and await self._digest_at(checkpoint.position) == checkpoint.digest:
                 return checkpoint.position
-        except msgspec.DecodeError, UnicodeDecodeError:
+        except UNDECODABLE:
             return Position(0)
         except JournalFailed as error:
             self._log.warning("the shipping checkpoint could not be read", code=error.code, reason=error.message)

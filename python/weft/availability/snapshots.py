@@ -16,6 +16,7 @@ from weft.availability.layer import Commitment, Layer, commit_to, without_archiv
 from weft.availability.notes import Notes
 from weft.journal import Journal
 from weft.model.batch import SealedBatch
+from weft.model.decoding import decode_json
 from weft.model.errors import BlobMissing
 from weft.model.ids import Position
 from weft.runtime.interfaces import Clock
@@ -87,7 +88,7 @@ class LayerSnapshots:
     async def _last(self) -> _Stored | None:
         """The last snapshot in this primary; if there is none, the beginning of the log. None if that was trimmed."""
         try:
-            stored = msgspec.json.decode(self._notes.get(_NOTE), type=_Stored)
+            stored = decode_json(self._notes.get(_NOTE), _Stored)
             if stored.layer == self._primary.identity and stored.position <= await self._journal.tail():
                 return stored
         except msgspec.DecodeError:

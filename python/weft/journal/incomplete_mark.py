@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from weft.journal.interface import SharedJournal
+from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
@@ -34,7 +35,7 @@ async def read_filling(journal: SharedJournal) -> Position:
     """The position up to which a rebuild fills the journal; 0 without one. Raises `JournalFailed`."""
     try:
         return _decoder.decode(await journal.last_note()).filled_until
-    except msgspec.DecodeError:
+    except UNDECODABLE:
         return Position(0)
 
 

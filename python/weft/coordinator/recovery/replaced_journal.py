@@ -15,6 +15,8 @@ from typing import Final
 from weft.journal.lock import ProcessLock
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.journal.sqlite import FILE_NAME, TAIL_NOTE, UNFINISHED
+from weft.model.decoding import decode_count
+from weft.model.errors import JournalFailed
 from weft.runtime.files import replace_file, sync_directory
 
 NEW_SNAPSHOTS: Final = "snapshots"
@@ -35,8 +37,15 @@ def exchange_files(directory: Path, snapshots: SnapshotFolder) -> str:
 def finish_exchange(directory: Path, snapshots: SnapshotFolder) -> None:
     """Do the remaining renames of an exchange that was interrupted. The caller has the journal's lock."""
     note = directory / UNFINISHED / _NOTE
-    if note.exists():
-        _rename_all(directory, snapshots, int(note.read_text()))
+    if not note.exists():
+        return
+    if (number := decode_count(note.read_text(errors="replace").strip())) is None:
+        raise JournalFailed(
+            f"{note} is damaged, so an interrupted rebuild cannot be finished; write into it the highest N of the "
+            f"files {directory / FILE_NAME}.before-N* if that rebuild renamed them, or else a higher number",
+            path=str(note),
+        )
+    _rename_all(directory, snapshots, number)
 
 
 def finish_exchange_if_any(directory: Path, snapshots: SnapshotFolder) -> None:
