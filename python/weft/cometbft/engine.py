@@ -77,8 +77,8 @@ class CometEngine:
 
     async def broadcast(self, transaction: bytes) -> bool:
         """As `Engine.broadcast`."""
-        result = await rpc.call(f"{self._near_home}/{RPC_SOCKET}", "broadcast_tx_sync", tx=transaction)
-        return result is not None and result.get("code") == 0
+        result = await rpc.call(f"{self._near_home}/{RPC_SOCKET}", "broadcast_tx_sync", rpc.Broadcast, tx=transaction)
+        return result is not None and result.code == 0
 
     async def _supervise(self) -> None:
         now_s, failures = asyncio.get_running_loop().time, 0
@@ -134,12 +134,14 @@ class CometEngine:
     async def _keep_connected(self) -> None:
         path = f"{self._near_home}/{RPC_SOCKET}"
         while True:
-            network = await rpc.call(path, "net_info")
-            connected = {peer["node_info"]["id"] for peer in (network or {}).get("peers") or ()}
+            network = await rpc.call(path, "net_info", rpc.Network)
+            connected = set() if network is None else network.peer_ids
             self.peer_count = len(connected)
             missing = [peer_address(member) for member in self._others if node_id(member) not in connected]
             if network is not None and missing:
-                await rpc.call(path, "dial_peers", peers=missing, persistent=False, unconditional=False, private=False)
+                await rpc.call(
+                    path, "dial_peers", object, peers=missing, persistent=False, unconditional=False, private=False
+                )
             await asyncio.sleep(_PEERS_S if connected else _PEERS_S / 4)
 
 

@@ -1,15 +1,46 @@
 """Calls an engine's JSON-RPC methods on its Unix socket."""
 
 import asyncio
-from typing import Any, Final
+from typing import Final
 
 import msgspec
+
+from weft.model.decoding import decode_json
 
 _CALL_S: Final = 3.0
 
 
-async def call(path: str, method: str, **parameters: object) -> dict[str, Any] | None:
-    """The result; None if the engine is not running, does not respond in time, or returns an error."""
+class _Reply(msgspec.Struct):
+    result: object = None
+
+
+class Broadcast(msgspec.Struct):
+    """The result of `broadcast_tx_sync`. The code is 0 if the transaction was admitted."""
+
+    code: int
+
+
+class _NodeInfo(msgspec.Struct):
+    id: str
+
+
+class _Peer(msgspec.Struct):
+    node_info: _NodeInfo
+
+
+class Network(msgspec.Struct):
+    """The result of `net_info`."""
+
+    peers: list[_Peer] | None = None
+
+    @property
+    def peer_ids(self) -> set[str]:
+        """The node ids of the connected engines."""
+        return {peer.node_info.id for peer in self.peers or ()}
+
+
+async def call[T](path: str, method: str, kind: type[T], **parameters: object) -> T | None:
+    """The result; None if the engine is not running, does not respond in time, or returns an error or another kind."""
     body = msgspec.json.encode({"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters})
     try:
         async with asyncio.timeout(_CALL_S):
@@ -20,7 +51,15 @@ async def call(path: str, method: str, **parameters: object) -> dict[str, Any] |
                 response = await reader.read()
             finally:
                 writer.close()
-        result: dict[str, Any] | None = msgspec.json.decode(response.partition(b"\r\n\r\n")[2]).get("result")
-    except OSError, msgspec.DecodeError:
+    except OSError:
         return None
-    return result
+    return result_of(response, kind)
+
+
+def result_of[T](response: bytes, kind: type[T]) -> T | None:
+    """The result in an HTTP response; None if it has none of this kind."""
+    try:
+        reply = decode_json(response.partition(b"\r\n\r\n")[2], _Reply)
+        return None if reply.result is None else msgspec.convert(reply.result, kind)
+    except msgspec.DecodeError:
+        return None

@@ -15,9 +15,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from weft.client.guest.firecracker_message import VmmMemory
 from weft.client.guest.memory_file import MemoryFile
+from weft.coordinator_client.type_info import prepared
 from weft.dataplane import qemu_library
+from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument, NotSupported, TimedOut
 
 PROGRAM: Final = f"qemu-system-{platform.machine()}"
@@ -28,6 +32,17 @@ _STATE_S: Final = 60.0
 _STATE_PAUSE_S: Final = 0.002
 _END_S: Final = 10.0
 _PART_BYTES: Final = 1 << 20
+
+
+class _Refusal(msgspec.Struct):
+    desc: str = "it gave no reason"
+
+
+class _Line(msgspec.Struct):
+    """An event has neither field."""
+
+    answer: dict[str, Any] | None = msgspec.field(default=None, name="return")
+    error: _Refusal | None = None
 
 
 class Qemu:
@@ -91,16 +106,13 @@ class Qemu:
         self._read_line()
         self.ask("qmp_capabilities")
 
-    def ask(self, command: str, descriptor: int | None = None, **arguments: Any) -> Any:
-        """Execute a command of QEMU's monitor and return its answer."""
+    def ask(self, command: str, descriptor: int | None = None, **arguments: Any) -> dict[str, Any]:
+        """Execute a command of QEMU's monitor whose answer is an object, and return that."""
         text = json.dumps({"execute": command, "arguments": arguments}).encode()
         socket.send_fds(self._monitor, [text], [] if descriptor is None else [descriptor])
         while True:
-            answer = json.loads(self._read_line())
-            if "error" in answer:
-                raise NotSupported(f"QEMU rejected `{command}`: {answer['error'].get('desc', answer)}")
-            if "return" in answer:
-                return answer["return"]
+            if (answer := read_answer(command, self._read_line())) is not None:
+                return answer
 
     @property
     def is_over(self) -> bool:
@@ -182,6 +194,19 @@ class Qemu:
             self._received += part
         line, _, self._received = self._received.partition(b"\n")
         return line
+
+
+def read_answer(command: str, line: bytes) -> dict[str, Any] | None:
+    """The answer in a line of the monitor; None for an event. Raises NotSupported."""
+    try:
+        found = decode_json(line, prepared(_Line))
+    except msgspec.DecodeError as error:
+        raise NotSupported(
+            f"QEMU's answer to `{command}` cannot be read ({error}); check that {PROGRAM} is an unmodified QEMU"
+        ) from error
+    if found.error is not None:
+        raise NotSupported(f"QEMU rejected `{command}`: {found.error.desc}")
+    return found.answer
 
 
 def _read_all(descriptor: int, into: bytearray) -> None:
