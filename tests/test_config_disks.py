@@ -29,7 +29,8 @@ def test_directory_on_missing_disk_is_refused(tmp_path: Path, tables: tuple[Path
 
 def test_directory_on_mounted_disk_is_accepted(tmp_path: Path, tables: tuple[Path, Path]) -> None:
     table, mounted = tables
-    mounted.write_text(table.read_text().replace("/dev/sdb1", "23 22 8:17 /"))
+    point = str(tmp_path / "my disk").replace(" ", "\\040")
+    mounted.write_text(f"23 22 8:17 / {point} rw - ext4 /dev/sdb1 rw\n")
     check_disk(tmp_path / "my disk" / "weft", table=table, mounted=mounted)
 
 

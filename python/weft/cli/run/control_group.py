@@ -16,6 +16,7 @@ from pathlib import Path
 
 from weft.model.errors import NotSupported
 from weft.model.escaping import quote_word
+from weft.runtime.mountinfo import parse_table
 
 # How long the kernel may take to end killed processes. One that waits for a lost page ends with that page's deadline.
 _EMPTY_S = 90.0
@@ -150,7 +151,7 @@ def parent_group(own: str, mounts: str) -> Path:
     of its ancestors. Raises NotSupported.
     """
     groups = {names: path for _, names, path in (line.split(":", 2) for line in own.splitlines())}
-    mounted = [line.split() for line in mounts.splitlines()]
+    mounted = _mounted(mounts)
     for _, mount, kind, options, *_ in mounted:
         if kind == "cgroup" and "memory" in options.split(","):
             path = next(path for names, path in groups.items() if "memory" in names.split(","))
@@ -178,7 +179,7 @@ def groups_left(own: str, mounts: str) -> list[Path]:
     """This process's groups that a process leaves if it moves to a new one. The arguments are `parent_group`'s."""
     parent = parent_group(own, mounts)
     paths = [line.removeprefix("0::/") for line in own.splitlines() if line.startswith("0::")]
-    tops = [Path(mount) for _, mount, kind, *_ in map(str.split, mounts.splitlines()) if kind == "cgroup2"]
+    tops = [Path(mount) for _, mount, kind, *_ in _mounted(mounts) if kind == "cgroup2"]
     groups = [top / path for top in tops for path in paths]
     return [folder for group in groups for folder in (group, *group.parents) if parent in folder.parents]
 
@@ -218,8 +219,16 @@ def find_swap_limit(group: Path, swappiness: str, *, has_zswap: bool = False) ->
 
 def new_group(name: str) -> ControlGroup:
     """A group that can be made below this process's own."""
-    own, mounts = Path("/proc/self/cgroup").read_text(), Path("/proc/mounts").read_text()
-    return ControlGroup(parent_group(own, mounts) / name)
+    return ControlGroup(parent_group(*own_tables()) / name)
+
+
+def own_tables() -> tuple[str, str]:
+    """The arguments of `parent_group` for this process. A mount point may have any bytes."""
+    return os.fsdecode(Path("/proc/self/cgroup").read_bytes()), os.fsdecode(Path("/proc/mounts").read_bytes())
+
+
+def _mounted(mounts: str) -> list[list[str]]:
+    return [fields for fields in parse_table(os.fsencode(mounts)) if len(fields) >= 4]
 
 
 def _words(path: Path) -> list[str]:

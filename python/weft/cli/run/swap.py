@@ -21,6 +21,7 @@ from weft.cli.run.control_group import (
     find_swap_limit,
     groups_left,
     new_group,
+    own_tables,
     task_limit,
 )
 from weft.cli.run.helper_processes import Setting
@@ -135,7 +136,7 @@ def _kept(setting: Setting) -> Iterator[subprocess.Popen[str]]:
 
 
 def _groups_left() -> list[Path]:
-    return groups_left(Path("/proc/self/cgroup").read_text(), Path("/proc/mounts").read_text())
+    return groups_left(*own_tables())
 
 
 def _is_read_only(folder: Path) -> bool:

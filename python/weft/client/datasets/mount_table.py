@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from weft.client.datasets.source import digest, machine_id
 from weft.client.datasets.statx import unique_mount_id
 from weft.client.regions import forked_children
+from weft.runtime.mountinfo import parse_mountinfo
 
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 _CLUSTER_TYPES: Final = frozenset({"afs", "beegfs", "gpfs", "panfs", "wekafs"})
@@ -102,14 +103,8 @@ class MountTable:
     def _read(self) -> None:
         self._text = _MOUNTINFO.read_bytes()
         # After a chroot, the root may be no mount point.
-        mounts = {"/": _Mount("0:0", secrets.token_hex(), "/", "", "", "")}
-        for line in self._text.splitlines():
-            fields = [
-                re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), one)
-                for one in os.fsdecode(line).split(" ")
-            ]
-            mounts[fields[4]] = _Mount(*fields[2:5], *fields[fields.index("-", 6) + 1 :][:3])
-        self._mounts = mounts
+        root = _Mount("0:0", secrets.token_hex(), "/", "", "", "")
+        self._mounts = {"/": root} | {mount.point: _Mount(*mount) for mount in parse_mountinfo(self._text)}
 
 
 mount_table: Final = cache(MountTable)
