@@ -167,7 +167,9 @@ def _time_ns(value: object) -> int:
         with suppress(ValueError):
             parsed = datetime.fromisoformat(re.sub(r"^\d{8}(?=\d{6})", r"\g<0>T", value))  # FTP omits the T.
             value = parsed.replace(tzinfo=parsed.tzinfo or UTC)
-    value = value.timestamp() if isinstance(value, datetime) else value
-    if not isinstance(value, int | float):
+    if isinstance(value, datetime):
+        with suppress(ValueError, OverflowError):  # A time without a zone in the year 1 or 9999.
+            value = value.timestamp()
+    if not (isinstance(value, int | float) and abs(value) < 9e12):
         return 0
-    return int(value * (1e9 if abs(value) < 9e9 else 1e6 if abs(value) < 9e12 else 0))  # WebHDFS counts milliseconds.
+    return int(value * (1e9 if abs(value) < 9e9 else 1e6))  # WebHDFS counts milliseconds.

@@ -55,10 +55,14 @@ def read_npz(file: BinaryIO) -> dict[str, BlockSource]:
             raise ValueError("it is a PyTorch checkpoint, which is a pickle; pass the result of torch.load to share()")
         if not name.endswith(".npy"):
             raise ValueError(f"the ZIP archive holds {name!r}, which is not a .npy file")
-    return {
-        member.filename.removesuffix(".npy"): _source(partial(archive.open, member), member.file_size, seeks=False)
-        for member in archive.infolist()
-    }
+    try:
+        return {
+            member.filename.removesuffix(".npy"): _source(partial(archive.open, member), member.file_size, seeks=False)
+            for member in archive.infolist()
+        }
+    except MemoryError:
+        # An LZMA stream names the size of its dictionary, up to 4 GiB.
+        raise ValueError("there is not enough memory to decompress it; copy it again, or extract it") from None
 
 
 def read_header(file: BinaryIO) -> tuple[Shape, bool, np.dtype[Any]]:

@@ -86,7 +86,7 @@ class SharedValue(FixedAttributes):
         with progress(f"saving {self.name}", region.size_bytes) as advance:
             if (label := _label(region)) not in _TABLES:
                 with closing(KeepAlive(self._session, region.name)):
-                    outline = outline_of(ArrayLink(self._session, RegionKey.of(region.info)))
+                    outline = outline_of(ArrayLink(self._session, RegionKey.of(region.info)), region.size_bytes)
                     content = self._arrays(outline, label)
                     target.write(counted(producer(self.name, content, suffix_of(target)), advance))
                 return

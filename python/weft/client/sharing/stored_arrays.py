@@ -14,11 +14,13 @@ from weft.client.arrays.indexing import select
 from weft.client.arrays.staging import Replaces, fill, staged
 from weft.client.formats.blocks import BlockSource, Index, Shape, bytes_of, read_blocks
 from weft.client.formats.element_types import descr_of, dtype_of
+from weft.client.formats.location import check_shape
 from weft.client.regions.array_link import ArrayLink
 from weft.client.session import Session
 from weft.client.sharing.stored_form import HEAD_BYTES, Node, Packer, Unpacker, manifest_end
 from weft.client.sharing.values import node_of, stored_value, value_of
 from weft.model.array import ArrayDescription
+from weft.model.errors import BadArgument
 from weft.model.region import Replicas
 
 _ARRAY_KINDS: Final = ("ndarray", "torch.Tensor")
@@ -47,11 +49,16 @@ def store_arrays(
         fill(link, name, [(source, source.dtype, len(head) + offset) for source, (offset, _) in parts.items()])
 
 
-def outline_of(link: ArrayLink) -> Any:
-    """A shared value with a `BlockSource` for each array or tensor, and None for all but dicts and plain values."""
+def outline_of(link: ArrayLink, size_bytes: int) -> Any:
+    """A shared value with a `BlockSource` for each array or tensor, and None for all but dicts and plain values.
+
+    `size_bytes` is the size of its region. Raises BadArgument if it is damaged.
+    """
     head = np.empty(HEAD_BYTES, np.uint8)
     link.read((0, [], len(head)), 0, head.data)
-    head = np.empty(manifest_end(head), np.uint8)
+    if (end := manifest_end(head)) > size_bytes:
+        raise BadArgument("this value cannot be read (its manifest is longer than its region); share it again")
+    head = np.empty(end, np.uint8)
     link.read((0, [], len(head)), 0, head.data)
     known: dict[str, BlockSource] = {}
 
@@ -64,6 +71,11 @@ def outline_of(link: ArrayLink) -> Any:
         type_name, shape, part = arguments[0], tuple(arguments[1]), arguments[2]
         is_tensor = kind == "torch.Tensor"
         dtype = np.dtype(f"V{part[1] // max(1, math.prod(shape)) or 1}") if is_tensor else dtype_of(type_name)
+        if not isinstance(type_name, str) or not all(type(number) is int for number in (*shape, *part)):
+            raise ValueError("an array's description has a wrong type")
+        check_shape(shape, dtype.itemsize)
+        if part[0] < 0 or math.prod(shape) * dtype.itemsize != part[1] or unpacker.offset(part) + part[1] > size_bytes:
+            raise ValueError("an array does not fit its part")
         blocks = partial(read_blocks, shape, dtype, partial(_read, link, unpacker.offset(part), shape))
         source = BlockSource(shape, dtype, blocks, type_name if is_tensor else None)
         return known.setdefault(repr(node), source) if source.nbytes else source

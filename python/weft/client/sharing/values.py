@@ -81,7 +81,10 @@ def stored_value(
         return unpacker.value(unpacker.root)
     except WeftError, ImportError, MemoryError, Warning:
         raise
-    except Exception as error:  # Each library has its own classes, and pyarrow also uses OSError without a number.
+    except BaseException as error:  # Each library has its own classes, and pyarrow also uses OSError without a number.
+        # Polars reports some damage with a panic, whose class is no Exception and cannot be imported.
+        if not isinstance(error, Exception) and type(error).__name__ != "PanicException":
+            raise
         if allow_pickle:
             raise  # It may come from the user's own classes.
         if isinstance(error, OSError) and error.errno is not None:
