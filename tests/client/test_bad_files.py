@@ -3,11 +3,13 @@
 import gzip
 import json
 import os
+import zipfile
 from pathlib import Path
 
+import msgspec
 import pytest
 
-from tests.fuzz.loaders import load_without_pool, with_length
+from tests.fuzz.loaders import COMPRESSIONS, load_without_pool, npz_with, read_outline, with_length
 from weft.client.formats import location
 from weft.client.formats.location import Location
 from weft.client.sharing import element_count
@@ -83,3 +85,31 @@ def test_repetitions_count_as_elements(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_empty_tensor_with_a_huge_axis_has_no_blocks(tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(tensors([2**63 - 1, 0]))
     load_without_pool(Location(str(tmp_path / "a")))
+
+
+@pytest.mark.parametrize("compression", COMPRESSIONS)
+def test_damaged_compressed_member_is_refused(tmp_path: Path, compression: int) -> None:
+    content, path = bytearray(npz_with(compression)), tmp_path / "a.npz"
+    path.write_bytes(content)
+    load_without_pool(Location(str(path)))
+    start = content.index(b"a.npy") + len(b"a.npy") + (9 if compression == zipfile.ZIP_LZMA else 0)
+    content[start : start + 8] = b"\xff" * 8
+    path.write_bytes(content)
+    with pytest.raises(BadArgument, match=r"a\.npz cannot be loaded: it is damaged .*; copy it again"):
+        load_without_pool(Location(str(path)))
+
+
+@pytest.mark.parametrize(
+    ("shape", "part"),
+    [([-2], [0, 8]), ([0.5], [0, 8]), ([3], [0, 8]), ([2], [-64, 8]), ([2], [1 << 40, 8])],
+    ids=["negative", "fraction", "longer than its part", "before the parts", "after the parts"],
+)
+def test_tensor_that_contradicts_its_part_is_not_saved(shape: list[float], part: list[int]) -> None:
+    read_outline(msgspec.msgpack.encode(["torch.Tensor", "float32", [2], [0, 8]]))
+    with pytest.raises(BadArgument, match="share it again"):
+        read_outline(msgspec.msgpack.encode(["torch.Tensor", "float32", shape, part]))
+
+
+def test_announced_length_of_a_manifest_is_not_allocated() -> None:
+    with pytest.raises(BadArgument, match="longer than its region"):
+        read_outline(b"", length=1 << 62)

@@ -56,6 +56,8 @@ def _confine(folder: str) -> None:
     """A parser gets a MemoryError instead of this machine's memory, and reaches no other machine."""
     os.chdir(folder)
     os.environ["WEFT_DATA_DIR"] = folder
+    # Polars prints each panic, also one that Weft converts.
+    os.environ["RUST_BACKTRACE"] = "0"
     warnings.simplefilter("ignore")
     logging.disable()
     data_bytes = int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()

@@ -4,6 +4,7 @@ import gzip
 import io
 import json
 import os
+import zipfile
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -12,6 +13,7 @@ from decimal import Decimal
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import msgspec
 import numpy as np
 
 from tests.fuzz.running import Parser
@@ -25,6 +27,7 @@ from weft.client.formats.npy import read_npy, read_npz
 from weft.client.formats.recognition import format_of
 from weft.client.formats.safetensors import TensorReader
 from weft.client.loading import _causes_named
+from weft.client.sharing.stored_arrays import outline_of
 from weft.client.sharing.stored_form import HEAD_BYTES, Packer, manifest_end
 from weft.client.sharing.values import node_of, root_of, stored_value, value_of
 
@@ -49,6 +52,15 @@ _VALUE = {
     "a": [1, 2**70, 2**20_000, 1j, (None, "\udce9"), b"x" * 5_000, date(2020, 1, 2), Decimal("1.5")],
     "b": OrderedDict(c=np.zeros((2, 3), "f4"), d=np.float32(1), e=np.str_("a\0")),
 }
+_OUTLINE = [
+    "dict",
+    [["plain", "a"], ["plain", "b"]],
+    [
+        ["state", "torch", ["torch.Tensor", "bfloat16", [2, 3], [0, 12]], ["dict", [], []]],
+        ["ndarray", "'<f4'", [2], [64, 8]],
+    ],
+]
+COMPRESSIONS = (zipfile.ZIP_DEFLATED, zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA, zipfile.ZIP_ZSTANDARD)
 
 
 def parsers() -> list[Parser]:
@@ -58,7 +70,7 @@ def parsers() -> list[Parser]:
     return [
         _loader(".npy", lambda content: {"a": content}, [_npy(_NPY[0])]),
         _loader(".npy header", lambda header: {"a": _npy(header)}, _NPY),
-        _loader(".npz", lambda content: {"a": content}, [archive.getvalue()]),
+        _loader(".npz", lambda content: {"a": content}, [archive.getvalue(), *map(npz_with, COMPRESSIONS)]),
         _loader("safetensors", lambda content: {"a": content}, [shard]),
         _loader("safetensors header", lambda header: {"a": with_length(header, 8) + bytes(24)}, [_TENSORS]),
         _loader(
@@ -79,7 +91,34 @@ def parsers() -> list[Parser]:
         _loader("file names", lambda names: dict.fromkeys(_file_names(names), shard), _FOLDERS),
         Parser("dtype", lambda descr: dtype_of(descr.decode("latin-1")), _DESCRS),
         manifest_parser("manifest", _VALUE),
+        Parser("manifest of tensors", read_outline, [msgspec.msgpack.encode(_OUTLINE)]),
     ]
+
+
+def npz_with(compression: int) -> bytes:
+    with zipfile.ZipFile(content := io.BytesIO(), "w") as archive:
+        archive.writestr(zipfile.ZipInfo("a.npy"), _npy(_NPY[1])[:-24], compression)
+    return content.getvalue()
+
+
+class _Link:
+    """The region of a shared value."""
+
+    def __init__(self, content: bytes) -> None:
+        self._content = content
+
+    def read(self, ranges: tuple[int, list[object], int], _start: int, into: memoryview) -> None:
+        into[:] = self._content[ranges[0] :][: len(into)]
+
+
+def read_outline(manifest: bytes, length: int | None = None) -> None:
+    """As `save`, which reads tensors without PyTorch."""
+    head = b"WEFTVAL1" + (len(manifest) if length is None else length).to_bytes(8, "little") + manifest
+    content = head + bytes(-len(head) % 64 + 128)
+    outline = outline_of(_Link(content), len(content))
+    for source in outline.values() if isinstance(outline, dict) else [outline]:
+        if isinstance(source, BlockSource):
+            assert 0 <= source.nbytes <= 128, "an array is larger than the parts"
 
 
 def _npy(header: bytes) -> bytes:
@@ -142,3 +181,16 @@ def manifest_parser(name: str, value: object) -> Parser:
         return stored_value(whole, whole.copy, value_of, allow_pickle=False)
 
     return Parser(name, parse, [manifest])
+
+
+def parts_parser(name: str, value: object) -> Parser:
+    """Changes the parts of a value, and keeps its manifest."""
+    packer, pieces = Packer(node_of, allow_pickle=False), []
+    packer.finish(root_of(value, packer))[1](pieces.append)
+    head, *parts = (piece.tobytes() for piece in pieces)
+
+    def parse(content: bytes) -> object:
+        whole = np.frombuffer(head + content[: packer.parts_bytes].ljust(packer.parts_bytes, b"\0"), np.uint8)
+        return stored_value(whole, whole.copy, value_of, allow_pickle=False)
+
+    return Parser(name, parse, [b"".join(parts)])

@@ -2,14 +2,17 @@
 
 import asyncio
 from functools import partial
+from types import SimpleNamespace
 
 import msgspec
 
 from tests.api_client import FakeLender, running_coordinator
 from tests.fuzz.running import Parser
+from weft._native import wire_vectors
 from weft.api.regions import RegionInfo
 from weft.availability.blob_parts import PartAssembler
 from weft.client.guest import firecracker_message
+from weft.client.transfers import uccl_item
 from weft.client.transfers.uccl_descriptors import XferDesc, deserialize, serialize
 from weft.coordinator.committee.messages import Post
 from weft.coordinator.committee.peers import _parse_answer
@@ -39,12 +42,17 @@ def parsers() -> list[Parser]:
         Parser("object answer", object_messages.decode_answer, [object_messages.encode(granted)]),
         Parser("metadata", Metadata.decode, [Metadata(host="::1", port=1, device="mlx5").encode(), b"\1\2\3\4\0\1\1a"]),
         Parser("descriptors", deserialize, [serialize([XferDesc(addr=1, size=2, mr_id=3, lkeys=[4], advert=b"a")])]),
+        Parser("uccl item", _read_item, [wire_vectors()["item"]]),
         Parser("Firecracker", firecracker_message._parse, [b'[{"base_host_virt_addr":4096,"size":4096,"offset":0}]']),
         Parser("envelope", partial(unwrap, public_keys={_PUBLISHER.public}), [envelope]),
         Parser("peer message", partial(post.open, is_reply=False), [post.close({}, b"", b"1", 2, is_reply=False)]),
         Parser("peer answer", lambda body: _parse_answer("a", Answer(200, {}, body)), [b'{"envelope":"YQ=="}']),
         *asyncio.run(_of_a_coordinator()),
     ]
+
+
+def _read_item(item: bytes) -> object:
+    return uccl_item.advert_of(item, SimpleNamespace(name="a", incarnation=1), bytes(16))
 
 
 async def _of_a_coordinator() -> list[Parser]:

@@ -74,7 +74,7 @@ def _refusing_with(kind: type[Exception]) -> Iterator[None]:
 
 
 @contextmanager
-def _folder_of(files: Mapping[str, bytes]) -> Iterator[Path]:
+def folder_of(files: Mapping[str, bytes]) -> Iterator[Path]:
     with TemporaryDirectory(dir=".") as folder:
         for name, content in files.items():
             Path(folder, name).write_bytes(content)
@@ -134,7 +134,7 @@ def _of_witnesses() -> list[Parser]:
     commitment = commit_to(_BLOB)
     kept = BlobKept(commitment=commitment, height=1, validator_id="a", signature_hex="ab" * 64)
     page = BlobList(blobs=[BlobLine(commitment=commitment, height=1, size_bytes=7)], next=1, is_end=True)
-    with _folder_of({}) as folder, closing(blob_log.BlobLog(folder)) as log:
+    with folder_of({}) as folder, closing(blob_log.BlobLog(folder)) as log:
         log.append([blob_log.NewBlob(commit_to(blob), blob, 0) for blob in (_BLOB, b"b" * 40, b"c")])
         stored = log.path.read_bytes()
     return [
@@ -147,7 +147,7 @@ def _of_witnesses() -> list[Parser]:
 
 
 def _read_blob_log(content: bytes) -> None:
-    with _folder_of({blob_log.FILE_NAME: content}) as folder, closing(blob_log.BlobLog(folder)) as log:
+    with folder_of({blob_log.FILE_NAME: content}) as folder, closing(blob_log.BlobLog(folder)) as log:
         for entry in log.after(0, 10)[0]:
             log.read(entry.commitment)
 
@@ -163,7 +163,7 @@ def _of_journals() -> list[Parser]:
         await journal.close()
         return after_kill, {name: (folder / name).read_bytes() for name in (FILE_NAME, TAIL_NOTE)}
 
-    with _folder_of({}) as folder:
+    with folder_of({}) as folder:
         after_kill, closed = asyncio.run(fill(folder))
     last = core.log[-1]
     values = (last.batch.position, last.digest, 1, last.batch.parent, last.digest, last.body)
@@ -182,14 +182,14 @@ def _of_journals() -> list[Parser]:
 
 
 def _read_changed_file(files: Mapping[str, bytes], name: str, content: bytes) -> None:
-    with _folder_of({**files, name: content}) as folder:
+    with folder_of({**files, name: content}) as folder:
         repair_checksums(folder / f"{FILE_NAME}-wal")
         asyncio.run(read_journal(folder))
 
 
 def _read_changed_row(files: Mapping[str, bytes], change: bytes) -> None:
     """`change` has the index of a column and its new value. A flipped bit can give a value any type."""
-    with _folder_of(files) as folder:
+    with folder_of(files) as folder:
         with (
             suppress(ValueError, TypeError, LookupError, OverflowError, RecursionError, sqlite3.Error),
             closing(sqlite3.connect(folder / FILE_NAME, isolation_level=None)) as connection,
@@ -297,5 +297,5 @@ def _read_listing(content: bytes) -> object:
 
 
 def _inspect_program(content: bytes) -> object:
-    with _folder_of({"program": content}) as folder:
+    with folder_of({"program": content}) as folder:
         return find_obstacle_in_file(folder / "program")

@@ -10,7 +10,7 @@ import polars as pl
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from tests.fuzz.loaders import manifest_parser
+from tests.fuzz.loaders import manifest_parser, parts_parser
 from tests.fuzz.running import Parser
 from weft.client.formats import doubts
 from weft.client.formats.location import Location
@@ -39,6 +39,9 @@ def parsers() -> list[Parser]:
     narrow = pa.Table.from_pandas(pd.DataFrame({"n": np.array([1, 2], "i4")}))
     return [
         *(manifest_parser(name, value) for name, value in values.items()),
+        parts_parser("Arrow buffers", values["Arrow"]),
+        parts_parser("Arrow buffers of Polars", values["Polars"]),
+        parts_parser("Arrow buffers of pandas", values["pandas strings"]),
         Parser("partition names", _read_partitions, _PATHS),
         Parser("pandas metadata", read_with_pandas_metadata, [narrow.schema.metadata[b"pandas"]]),
     ]

@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.fuzz.loaders import manifest_parser
+from tests.fuzz.loaders import manifest_parser, parts_parser
 from weft.model.errors import BadArgument
 
 pd, pl, pa = map(pytest.importorskip, ("pandas", "polars", "pyarrow"))
@@ -39,3 +39,9 @@ def test_invalid_pandas_metadata_is_refused(metadata: bytes, tmp_path: Path, mon
     monkeypatch.chdir(tmp_path)
     with pytest.raises(BadArgument, match="pandas metadata of a part is invalid"):
         read_with_pandas_metadata(metadata)
+
+
+def test_panic_of_polars_is_a_refusal() -> None:
+    parser = parts_parser("", pl.DataFrame({"a": [{"name": 1}]}))
+    with pytest.raises(BadArgument, match=r"PanicException.*share it again"):
+        parser.parse(parser.seeds[0].replace(b"name", b"\xffame"))
