@@ -45,3 +45,9 @@ def test_panic_of_polars_is_a_refusal() -> None:
     parser = parts_parser("", pl.DataFrame({"a": [{"name": 1}]}))
     with pytest.raises(BadArgument, match=r"PanicException.*share it again"):
         parser.parse(parser.seeds[0].replace(b"name", b"\xffame"))
+
+
+def test_polars_gets_no_index_beyond_its_dictionary() -> None:
+    parser = parts_parser("", pl.Series("a", ["y"] * 64, pl.Enum(["x", "y"])))
+    with pytest.raises(BadArgument, match=r"ArrowInvalid.*out of bounds.*share it again"):
+        parser.parse(parser.seeds[0].replace(b"\1" * 64, b"\x7f" * 64))

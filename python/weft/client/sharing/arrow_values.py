@@ -67,8 +67,17 @@ def unpack(node: Node, unpacker: Unpacker) -> Any:
             )
     import polars as pl
 
-    frame: Any = pl.from_arrow(unpacker.value(node[1]), rechunk=False)
+    frame: Any = pl.from_arrow(_checked(unpacker.value(node[1])), rechunk=False)
     return frame if node[0] == "polars.DataFrame" else frame.to_series().alias(node[2])
+
+
+def _checked(table: Any) -> Any:
+    """Polars follows lengths and dictionaries while it imports, without checks. Other data stays unread."""
+    table.validate()
+    for column in table.columns:
+        if pa.types.is_dictionary(column.type):
+            column.validate(full=True)
+    return table
 
 
 def restore(value: Any, state: dict[str, Any]) -> Any:
