@@ -1,9 +1,13 @@
 """How `weft job` reads a Slurm allocation, and what its lenders' step inherits. Real Slurm: test_slurm.py."""
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from harness.waiting import DEADLINE_S
 from weft.cli.failure import CommandFailed
 from weft.cli.job.allocation import Component, expand_hosts, read_components
 from weft.cli.job.lender_step import step_command, step_environment
@@ -20,6 +24,12 @@ SHAPING = """
     TRES_PER_TASK UNBUFFEREDIO USE_MIN_NODES WAIT STEP_GRES HOSTFILE ARBITRARY_NODELIST DIST_PLANESIZE
 """
 OF_SITE = "CONF CONF_SERVER JOB_ID JOB_NODELIST HET_SIZE JOB_ID_HET_GROUP_1 CLUSTERS NETWORK TASK_PROLOG SPANK_X"
+START_COORDINATOR = """
+import contextlib, os
+from weft.cli.job.command import _private_environment, _start_coordinator
+with contextlib.ExitStack() as services:
+    _start_coordinator(services, _private_environment(os.environ))
+"""
 
 
 def test_step_inherits_nothing_that_shapes_tasks() -> None:
@@ -72,3 +82,15 @@ def test_step_of_several_tasks_is_refused(task: dict[str, str]) -> None:
 def test_absurd_host_list_is_refused(hosts: str) -> None:
     with pytest.raises(CommandFailed, match="is not a Slurm list of at most 200,000 nodes"):
         list(expand_hosts(hosts))
+
+
+@pytest.mark.process
+def test_coordinator_leaves_the_temporary_folder_as_it_was(tmp_path: Path) -> None:
+    """The users of a node share that folder. Another user's job could not replace a file that stays there."""
+    tmp_path.chmod(0o1777)
+    own = tmp_path / "results.sqlite"
+    own.touch()
+    own.chmod(0o644)
+    env = os.environ | {"TMPDIR": str(tmp_path)}
+    subprocess.run([sys.executable, "-c", START_COORDINATOR], env=env, timeout=DEADLINE_S, check=True)
+    assert {path.name: path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {own.name: 0o644}

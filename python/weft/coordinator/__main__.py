@@ -117,7 +117,8 @@ def main(arguments: list[str] | None = None) -> int:
             given = membership.complete(given, os.environ)
         settings = read_coordinator_settings(os.environ, data_dir=flags.data_dir, **given)
         limits = limits_of(settings)
-        _close_stored_data(settings.data_dir)
+        if settings.journal.kind is not JournalKind.MEMORY:
+            _close_stored_data(settings.data_dir)
         if flags.join_chain and membership is not None:
             with ProcessLock.take(settings.data_dir / SHARED_LOCK):
                 adopt_chain(membership.chain, settings.data_dir, PublisherKey(settings.keyring))

@@ -4,8 +4,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from weft.config import CoordinatorSettings, is_encrypted, is_loopback
-from weft.config.encryption import choose_encryption, is_turned_off
+from weft.config.encryption import choose_encryption, given_encryption, is_turned_off
 from weft.model.errors import Misconfigured
+from weft.model.journal_address import JournalKind
 from weft.runtime.native_core import describe_missing_core, has_core
 from weft.telemetry import Log
 
@@ -25,7 +26,9 @@ def set_up_encryption(env: Mapping[str, str], settings: CoordinatorSettings, log
                 + ". Otherwise listen on 127.0.0.1, or set WEFT_ENCRYPTION=off",
                 variable="WEFT_ENCRYPTION",
             )
-    choose_encryption(env, secret, directory, can_encrypt=has_core())
+    # A cluster in memory has no next start to store the variable for. The directory of `weft job` is all users' /tmp.
+    if settings.journal.kind is not JournalKind.MEMORY or given_encryption(env) is None:
+        choose_encryption(env, secret, directory, can_encrypt=has_core())
     if not (
         is_loopback(settings.host) or is_encrypted(env, secret, directory) or is_turned_off(env, secret, directory)
     ):
