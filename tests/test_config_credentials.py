@@ -10,6 +10,7 @@ from weft import config
 from weft.coordinator_client import token_source
 from weft.coordinator_client.token_source import TokenSource
 from weft.model.errors import BadArgument, Misconfigured
+from weft.runtime.secret_socket import serve_secret
 
 
 @pytest.mark.parametrize("variable", ["WEFT_TOKENS", "LLORCH_API_TOKEN"])
@@ -33,6 +34,16 @@ def test_token_is_required_on_loopback_once_it_is_set(tmp_path: Path, variable: 
 def test_token_file_gives_exactly_its_tokens(tmp_path: Path, text: str) -> None:
     (path := tmp_path / "tokens").write_text(text)
     assert config.read_token_file(path) == ("a", "b")
+
+
+def test_secret_of_a_job_comes_from_its_socket_unless_another_is_given(tmp_path):
+    env = {"WEFT_DATA_DIR": str(tmp_path), "WEFT_SECRET_SOCKET": f"weft-test-{os.getpid()}"}
+    with pytest.raises(Misconfigured, match="weft secret show"):
+        config.find_secret(env)
+    serve_secret(env["WEFT_SECRET_SOCKET"], b"of the job")
+    serve_secret(env["WEFT_SECRET_SOCKET"], b"of a second lender on this node")
+    assert config.find_secret(env) == b"of the job"
+    assert config.find_secret(env | {"WEFT_SECRET": "another"}) == b"another"
 
 
 def test_program_follows_its_token_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

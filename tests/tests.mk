@@ -158,7 +158,7 @@ test-nfs: build  ## the dataset cache against the kernel's NFS server for SEEDS=
 	@SEEDS=$(SEEDS) SEED=$(SEED) $(PYTHON) -m tests.kernels.nfs
 
 test-slurm: build  ## weft job and weft run under Debian's Slurm on up to four machines, for users without privileges; as root
-	@$(SET_UP) tools slurm
+	@$(SET_UP) tools slurm capture
 	@$(PYTHON) -m pytest -q -m long tests/process/deployment/test_slurm.py tests/process/deployment/test_slurm_run.py
 
 test-hosts: build  ## the manual's commands for ufw, udev, nginx and Podman on simulated machines; as root

@@ -12,7 +12,7 @@ import pytest
 
 from weft.runtime.lending_caps import LendingCaps, cap_lending, caps_socket_name
 
-SECRET = secrets.token_hex(16)
+SECRET = secrets.token_bytes(16)
 NAME = caps_socket_name(SECRET, "ada")
 HOLDER = """
 import os, sys

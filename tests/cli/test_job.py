@@ -28,7 +28,7 @@ START_COORDINATOR = """
 import contextlib, os
 from weft.cli.job.command import _private_environment, _start_coordinator
 with contextlib.ExitStack() as services:
-    _start_coordinator(services, _private_environment(os.environ))
+    _start_coordinator(services, _private_environment(os.environ) | {"WEFT_SECRET": "7b" * 32})
 """
 
 

@@ -17,6 +17,7 @@ from weft.cli.coordinators import writer_url
 from weft.cli.failure import CommandFailed
 from weft.cli.up.messages import invitation_lines, tls_lines
 from weft.client import Cluster
+from weft.config.credentials import SECRET_SOCKET
 from weft.dataplane.own_address import own_address
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.url_redaction import redact
@@ -76,7 +77,8 @@ def instructions(url: str, host: str, lend: str, *, secret_file: str, secret_kno
     if needed := tls_lines():
         lines += [*needed[1:], ""]
     if secret_known:
-        where = "$WEFT_SECRET here" if from_variable else secret_file
+        where = "the output of `weft secret show`" if SECRET_SOCKET in os.environ else secret_file
+        where = "$WEFT_SECRET here" if from_variable else where
         lines.append(f"The secret is in {where}. It gives access to every region, so keep it private.")
     else:
         lines.append("The secret is on the coordinator's machine, and this user cannot read it: run `weft join` there.")

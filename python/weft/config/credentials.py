@@ -20,11 +20,14 @@ from weft.model.grant import http_token
 from weft.model.keyring import Keyring
 from weft.model.remedy import with_remedy
 from weft.runtime.files import sync_directory
+from weft.runtime.secret_socket import fetch_secret
 
 SECRET_FILE_BYTES: Final = 32
 _NO_HARD_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, errno.EXDEV})
 """What file systems without hard links answer, such as exFAT, and shared folders of virtual machines."""
 _ASSIGNMENT: Final = re.compile(r"^(export\s+)?(WEFT_TOKENS|LLORCH_API_TOKEN)=")
+SECRET_SOCKET: Final = "WEFT_SECRET_SOCKET"  # noqa: S105 - the name of a variable
+"""Set by `weft job`, because Slurm sends a step's variables over the network unencrypted."""
 TOKEN_LENGTH_MIN: Final = 32
 """The shortest token that other machines may use. 32 random bytes have 43 letters in base64 and 64 in hex."""
 
@@ -72,7 +75,7 @@ def make_directory(directory: Path) -> Path:
 
 def is_secret_given(env: Mapping[str, str]) -> bool:
     """Whether a variable gives the cluster's secret, so that none is kept in the data directory."""
-    return "WEFT_SECRET" in env or path_of(env, "WEFT_SECRET_FILE") is not None
+    return "WEFT_SECRET" in env or path_of(env, "WEFT_SECRET_FILE") is not None or bool(text_of(env, SECRET_SOCKET))
 
 
 def is_secret_quoted(env: Mapping[str, str]) -> bool:
@@ -132,13 +135,24 @@ def _given_secret(env: Mapping[str, str]) -> bytes:
     if "WEFT_SECRET" in env and not text:
         raise Misconfigured("WEFT_SECRET is empty; set it to the cluster's secret, or unset it", variable="WEFT_SECRET")
     if (path := path_of(env, "WEFT_SECRET_FILE")) is None:
-        return text.encode()
+        return text.encode() or _secret_of_job(text_of(env, SECRET_SOCKET))
     in_file = _read_secret(path, "WEFT_SECRET_FILE")
     if text and text.encode() != in_file:
         raise Misconfigured(
             "WEFT_SECRET and WEFT_SECRET_FILE give different secrets; unset one of them", variable="WEFT_SECRET_FILE"
         )
     return in_file
+
+
+def _secret_of_job(socket_name: str) -> bytes:
+    try:
+        return fetch_secret(socket_name)
+    except OSError as error:
+        raise Misconfigured(
+            f"cannot get the secret of `weft job` from this node's lender ({error.strerror or error}); outside the "
+            "job's nodes, user or network namespace, pass on WEFT_SECRET=$(weft secret show) from the job script",
+            variable=SECRET_SOCKET,
+        ) from error
 
 
 def _read_secret(path: Path, variable: str) -> bytes:

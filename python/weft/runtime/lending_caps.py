@@ -18,9 +18,9 @@ _CREDENTIALS: Final = struct.Struct("3i")
 _KIND: Final = socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK
 
 
-def caps_socket_name(secret: str, node: str) -> str:
+def caps_socket_name(secret: bytes, node: str) -> str:
     """The name of a node's socket. Other users cannot guess it, and so cannot bind it first."""
-    return "weft-caps-" + hmac.digest(secret.encode(), f"lending caps of {node}".encode(), "sha256").hex()[:32]
+    return "weft-caps-" + hmac.digest(secret, f"lending caps of {node}".encode(), "sha256").hex()[:32]
 
 
 @contextmanager

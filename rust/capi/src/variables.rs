@@ -1,9 +1,13 @@
 //! Reads the variables that configure a program in C or Rust, as people and container tools write them. The same rules as
 //! `weft/config/reading.py`, so that both ends of a connection get the same secret from the same text.
 
+use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_sys::secret_files;
 use weft_transport::{Compression, Encryption, Identity, Keyring, Tls, TlsPart};
@@ -38,14 +42,22 @@ fn raw(variable: &str) -> Result<String, String> {
     }
 }
 
-/// The cluster's secret, from `WEFT_SECRET`, the file in `WEFT_SECRET_FILE`, or this user's data directory. Quotes belong to it.
-/// [Its keyring](Keyring::of_process) follows rotations from then on.
+/// The cluster's secret, from `WEFT_SECRET`, the file in `WEFT_SECRET_FILE`, `weft job`, or this user's data directory.
+/// Quotes belong to it. [Its keyring](Keyring::of_process) follows rotations from then on.
 pub fn secret() -> Result<Vec<u8>, String> {
     let given = raw("WEFT_SECRET")?;
     let text = trim(&given);
     let file = text_of("WEFT_SECRET_FILE")?;
     let path = if file.is_empty() { data_file("secret")?.filter(|path| path.exists()) } else { Some(path(&file)) };
-    let secret = if let Some(path) = path.filter(|_| text.is_empty()) {
+    let socket = text_of("WEFT_SECRET_SOCKET")?;
+    let secret = if text.is_empty() && file.is_empty() && !socket.is_empty() {
+        secret_of_job(&socket).map_err(|error| {
+            format!(
+                "cannot get the secret of `weft job` from this node's lender ({error}); outside the job's nodes, user or \
+                 network namespace, pass on WEFT_SECRET=$(weft secret show) from the job script"
+            )
+        })?
+    } else if let Some(path) = path.filter(|_| text.is_empty()) {
         let content = read_secret("WEFT_SECRET_FILE", &path)?;
         let text = String::from_utf8(content)
             .map_err(|_| format!("WEFT_SECRET_FILE: {} is not valid UTF-8", path.display()))?;
@@ -60,6 +72,14 @@ pub fn secret() -> Result<Vec<u8>, String> {
         Keyring::of_process(secret.as_bytes()).follow(path);
     }
     Ok(secret.into_bytes())
+}
+
+/// Asks the server of `weft/runtime/secret_socket.py`.
+fn secret_of_job(socket_name: &str) -> io::Result<String> {
+    let connection = UnixStream::connect_addr(&SocketAddr::from_abstract_name(socket_name)?)?;
+    connection.set_read_timeout(Some(Duration::from_secs(30)))?;
+    let secret = io::read_to_string(connection.take(4096))?;
+    if secret.is_empty() { Err(io::Error::other("it serves another user")) } else { Ok(secret) }
 }
 
 /// How files name the cluster of a secret.
@@ -226,7 +246,20 @@ fn tls(value_of: impl Fn(&str) -> Result<String, String>) -> Result<Option<Arc<T
 
 #[cfg(test)]
 mod tests {
-    use super::{clean, tls};
+    use std::io::Write;
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn secret_of_a_job_comes_from_its_socket() {
+        let name = format!("weft-test-{}", std::process::id());
+        assert!(secret_of_job(&name).is_err());
+        let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+        std::thread::spawn(move || ["secret", ""].map(|text| listener.accept()?.0.write_all(text.as_bytes())));
+        assert_eq!(secret_of_job(&name).unwrap(), "secret");
+        assert_eq!(secret_of_job(&name).unwrap_err().to_string(), "it serves another user");
+    }
 
     #[test]
     fn values_are_read_without_what_tools_leave_around_them() {

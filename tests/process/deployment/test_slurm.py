@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 from harness.waiting import wait_until
+from tests.process.encryption.capture import captured
 from tests.process.slurm import NODES, Slurm, slurm
+from weft.model.grant import http_token
 
 pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(400)]
 
@@ -49,6 +51,22 @@ print(json.dumps({
     "refusals": refusals,
 }))
 sys.exit(7)
+"""
+PRIVATE = """
+import os, pathlib, time, weft
+cluster = weft.connect()
+cluster.array("x" + os.environ["SLURM_PROCID"], 1 << 17, "S64")[:] = cluster.secret[::-1]
+os.umask(0o077)
+pathlib.Path("private").write_text(cluster.secret.decode() + " " + os.environ["WEFT_SECRET_SOCKET"])
+print("stored", flush=True)
+while pathlib.Path("private").exists():
+    time.sleep(0.1)
+"""
+THIEF = """
+import socket, sys
+connection = socket.socket(socket.AF_UNIX)
+connection.connect("\\0" + sys.argv[1])
+print(connection.recv(100))
 """
 HOLDER = """
 import time, weft
@@ -128,6 +146,26 @@ def test_two_users_share_the_nodes_and_cannot_see_each_other(cluster: Slurm) -> 
         expected = {"lenders": list(NODES), "is_right": True, "regions": 1, "refusals": refusals}
         assert json.loads(cluster.printed(job)) == expected
     assert cluster.leftovers() == []
+
+
+def test_secret_and_data_reach_neither_the_network_nor_another_user(cluster: Slurm) -> None:
+    """Slurm itself sends scripts, arguments, variables and output unencrypted."""
+    (cluster.home / "private.py").write_text(PRIVATE)
+    (cluster.home / "thief.py").write_text(THIEF)
+    with captured(cluster.nodes[0]) as packets:
+        job = cluster.submit(DAEMON, f"weft job -- srun {sys.executable} private.py")
+        wait_until(
+            lambda: cluster.printed(job).count("stored") == len(NODES),
+            deadline_s=120,
+            describe_failure=lambda: cluster.output(job),
+        )
+        secret, socket_name = (cluster.home / "private").read_text().split()
+        assert cluster.command(sys.executable, "thief.py", socket_name, user=NOBODY) == "b''\n"
+        (cluster.home / "private").unlink()
+        assert cluster.await_end(job)["ExitCode"] == "0:0", cluster.output(job)
+    assert socket_name.encode() in packets
+    words = (secret, http_token(secret.encode()), secret[::-1])
+    assert [word for word in words if word.encode() in packets or word in cluster.output(job)] == []
 
 
 def test_recipe_runs(cluster: Slurm) -> None:

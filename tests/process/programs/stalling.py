@@ -75,6 +75,7 @@ def shake_hands(connection):
 @functools.cache
 def member_tls():
     """With a certificate that is derived from the secret, as docs/internals/wire.md describes."""
+    extensions = "-addext subjectAltName=DNS:member.weft.invalid -addext basicConstraints=CA:FALSE"
     with tempfile.TemporaryDirectory() as folder:
         for name, purpose in {"ca": b"authority", "member": b"holder"}.items():
             seed = hmac.digest(HANDSHAKE_KEY, b"weft/1 tls %s member.weft.invalid" % purpose, "sha256")
@@ -82,8 +83,7 @@ def member_tls():
             Path(folder, f"{name}.key").write_text(f"-----BEGIN PRIVATE KEY-----\n{key}\n-----END PRIVATE KEY-----\n")
         for arguments in (
             "-key ca.key -subj '/CN=Weft cluster secret' -out ca.pem",
-            "-key member.key -subj /CN=member -CA ca.pem -CAkey ca.key -out member.pem "
-            "-addext subjectAltName=DNS:member.weft.invalid -addext basicConstraints=CA:FALSE",
+            f"-key member.key -subj /CN=member -CA ca.pem -CAkey ca.key -out member.pem {extensions}",
         ):
             subprocess.run(["openssl", "req", "-x509", *shlex.split(arguments)], cwd=folder, check=True)
         TLS.load_cert_chain(f"{folder}/member.pem", f"{folder}/member.key")

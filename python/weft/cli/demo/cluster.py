@@ -65,6 +65,7 @@ OWN_SETTINGS = frozenset(
         "WEFT_REPLICAS",
         "WEFT_SECRET",
         "WEFT_SECRET_FILE",
+        "WEFT_SECRET_SOCKET",
         "WEFT_TLS_CA",
         "WEFT_TLS_CERT",
         "WEFT_TLS_KEY",

@@ -1,9 +1,9 @@
 """`weft job` starts a coordinator here and a lender on every node of a Slurm job, runs a command, and stops them again.
 
-The cluster has no files: the journal is in memory, the secret is in the environment, and lenders spill to unnamed
-files. So a shared home directory does not matter, and SIGKILL leaves nothing to clean up. Lenders exit when their
-standard input ends, which `srun` ties to this process. They ignore signals, so that the program can still read its
-data when Slurm tells it to save them.
+The cluster has no files: the journal is in memory, each node serves the secret on a local socket, and lenders spill
+to unnamed files. So a shared home directory does not matter, and SIGKILL leaves nothing to clean up. Lenders exit when
+their standard input ends, which `srun` ties to this process. They ignore signals, so that the program can still read
+its data when Slurm tells it to save them.
 """
 
 import os
@@ -27,8 +27,10 @@ from weft.cli.job.description import JobDescription
 from weft.cli.job.mounts import parse_mount
 from weft.cli.job.pool import Pool
 from weft.cli.job.processes import START_S, Service, run_command
+from weft.config.credentials import SECRET_SOCKET
 from weft.dataplane.own_address import own_address, own_addresses
 from weft.model.sizes import parse_size
+from weft.runtime.secret_socket import serve_secret
 from weft.runtime.start_state import keep_child_statuses
 
 _LISTENING: Final = "weft coordinator listening on "
@@ -68,11 +70,12 @@ def job(
         options = [] if lend is None else ["--lend", str(parse_size(lend))]
         options += [] if interface is None else ["--interface", interface]
         options += [f"--mount={parse_mount(one)}" for one in mounts] + [f"--ttl={ttl}"] + ["--immutable"] * immutable
-        env = _private_environment(os.environ)
+        env, secret = _private_environment(os.environ), secrets.token_hex(32).encode()
+        serve_secret(env[SECRET_SOCKET], secret)
         hosts = _own_hosts(interface)
         port = _start_coordinator(services, env)
         pool = Pool(services, components, [*_PYTHON, "weft.cli.job.lender", *options], env)
-        address = pool.choose_address([config.join_address(host, port) for host in hosts])
+        address = pool.choose_address([config.join_address(host, port) for host in hosts], secret)
         click.echo(f"weft job: {pool.await_lenders()}", err=True)
         url = f"http://{address}"
         ending = run_command(command, env | {COORDINATOR: url} | JobDescription.of(components, url, env).variables())
@@ -80,14 +83,14 @@ def job(
 
 
 def _private_environment(env: Mapping[str, str]) -> dict[str, str]:
-    """The job's environment with a new secret, and without the settings of any other cluster."""
+    """The job's environment with a socket for its secret, and without the settings of any other cluster."""
     own = {name: value for name, value in env.items() if name not in OWN_SETTINGS and name != "WEFT_LOOPBACK_EXEMPT"}
     is_on = config.given_encryption(env) is not False
     # A job ends with any of its machines, so a second replica would save nothing.
     return (
         {"WEFT_REPLICAS": "1"}
         | own
-        | {"WEFT_SECRET": secrets.token_hex(32), "WEFT_ENCRYPTION": "on" if is_on else "off"}
+        | {SECRET_SOCKET: f"weft-job-{secrets.token_hex(16)}", "WEFT_ENCRYPTION": "on" if is_on else "off"}
     )
 
 

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from typing import Final
 
 import click
+from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from weft import config
 from weft.cli.datasets import immutable_option, ttl_option
@@ -20,18 +21,21 @@ from weft.cli.job.allocation import expand_hosts
 from weft.cli.job.mounts import mount_until
 from weft.cli.job.processes import FOR_PROGRAM, Service
 from weft.client.regions.holder_lock import all_abandoned, forget, remove_empty_folders
+from weft.config.credentials import SECRET_SOCKET
 from weft.dataplane import measure_memory
 from weft.model.constants import MIB
 from weft.model.errors import WeftError
 from weft.model.sizes import format_size
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.lending_caps import caps_socket_name
+from weft.runtime.secret_socket import serve_secret
 
 READY: Final = "weft lender ready: "
 REACHED: Final = "weft lender reached the coordinator: "
 UNREACHED: Final = "weft lender cannot reach the coordinator: "
 ACCEPTED: Final = "accepted"
-"""Standard input has addresses of the coordinator to try, and then this word for the last one."""
+"""Standard input has addresses of the coordinator to try, a `sealed_line` for each lender, and then this word."""
+_SEALED: Final = "sealed "
 FAILED: Final = "weft lender failed: "
 _START_S: Final = 300.0
 _CONNECT_S: Final = 10.0
@@ -66,10 +70,10 @@ def lender(
         lent_bytes = _lent_bytes(name, allocated, lend)
         flags = ["--name", name, "--lend", str(lent_bytes), "--objects", "none", "--drain-ms", "0"]
         flags += ["--port-first", str(port), "--port-last", str(port + _PORTS_TRIED)]
-        flags += ["--caps-socket", caps_socket_name(config.text_of(os.environ, "WEFT_SECRET"), name)]
         flags += [] if interface is None else ["--host", interface]
         if (address := _agree_on_address(name)) is None:
             return
+        flags += ["--caps-socket", caps_socket_name(config.require_secret(os.environ), name)]
         env = {**os.environ, "WEFT_DATA_DIR": tempfile.gettempdir()}
         flags += ["--coordinator", url := f"http://{config.join_address(*address)}"]
         node = Service("the node", [sys.executable, "-P", "-u", "-m", "weft.agent", *flags], env, is_shielded=True)
@@ -91,15 +95,31 @@ def lender(
         remove_empty_folders()
 
 
+def sealed_line(public_key: str, secret: bytes) -> str:
+    """The secret for the lender that has reported this key. Slurm does not encrypt a step's input."""
+    return f"{_SEALED}{public_key} {SealedBox(PublicKey(bytes.fromhex(public_key))).encrypt(secret).hex()}"
+
+
 def _agree_on_address(name: str) -> tuple[str, int] | None:
-    """Report which addresses this node reaches, and return the one that all do. None if there is none."""
-    address = None
+    """Report which addresses this node reaches, and return the one that all do. None if there is none.
+
+    Also receives the secret, and serves it to this node's processes from then on.
+    """
+    address, key = None, PrivateKey.generate()
+    public_key = bytes(key.public_key).hex()
     while line := sys.stdin.readline().strip():
         if line == ACCEPTED:
             return address
+        if line.startswith(_SEALED):
+            _, recipient, box = line.split()
+            if recipient == public_key:
+                serve_secret(config.text_of(os.environ, SECRET_SOCKET), SealedBox(key).decrypt(bytes.fromhex(box)))
+            continue
         address = config.split_address(line, "the coordinator's address")
-        error = _try_connecting(address)
-        click.echo(REACHED + name if error is None else f"{UNREACHED}{name}: {error.strerror or error}")
+        if (error := _try_connecting(address)) is None:
+            click.echo(f"{REACHED}{name} {public_key}")
+        else:
+            click.echo(f"{UNREACHED}{name}: {error.strerror or error}")
     return None
 
 

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 from weft.cli.failure import CommandFailed
 from weft.cli.job.allocation import Component
-from weft.cli.job.lender import ACCEPTED, FAILED, REACHED, READY, UNREACHED
+from weft.cli.job.lender import ACCEPTED, FAILED, REACHED, READY, UNREACHED, sealed_line
 from weft.cli.job.lender_step import step_command, step_environment
 from weft.cli.job.processes import START_S, Service
 from weft.model.sizes import format_size
@@ -24,16 +24,19 @@ class Pool:
             services.callback(step.close_input)
             self._steps.append((step, component.node_count))
 
-    def choose_address(self, addresses: Sequence[str]) -> str:
-        """Have the lenders join at the first address that all of them reach, and return it.
+    def choose_address(self, addresses: Sequence[str], secret: bytes) -> str:
+        """Have the lenders join with this secret at the first address that all of them reach, and return it.
 
         A login node, for one, often has its hostname on a network that the compute nodes are not in.
         """
         failures = []
         for address in addresses:
             self._tell(address)
-            unreached = [line for line in self._line_of_each(REACHED, UNREACHED) if line.startswith(UNREACHED)]
+            lines = self._line_of_each(REACHED, UNREACHED)
+            unreached = [line for line in lines if line.startswith(UNREACHED)]
             if not unreached:
+                for line in lines:
+                    self._tell(sealed_line(line.split()[-1], secret))
                 self._tell(ACCEPTED)
                 return address
             failures.append(f"{address} from {unreached[0].removeprefix(UNREACHED)}")

@@ -40,7 +40,7 @@ class JobSizes:
     def __init__(self, env: Mapping[str, str], job: JobDescription, memory: MachineMemory, local: str | None) -> None:
         slurm_name = config.text_of(env, "SLURMD_NODENAME")
         node = slurm_name or socket.gethostname()
-        self._socket_name = caps_socket_name(config.text_of(env, "WEFT_SECRET"), node)
+        self._socket_name = caps_socket_name(config.require_secret(env), node)
         self._node_count = job.node_count
         self.tasks = read_tasks(env, job, node)
         count = self.tasks.local_count
