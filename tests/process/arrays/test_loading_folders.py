@@ -2,6 +2,7 @@
 
 import json
 from datetime import datetime
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -82,6 +83,8 @@ def test_save_writes_the_named_file_or_fails(place: Folder) -> None:
         ({"a.safetensors": b"version https://git-lfs"}, "git lfs pull"),
         ({"0_0": part(1), "1_0": b""}, "1_0 is named like a part"),
         ({"a.parquet": part(1), "b.parquet": part("x")}, "no common schema"),
+        ({"a.parquet": part(Decimal("1234567.89")), "b.parquet": part(0.5)}, "decimals in one and floats"),
+        ({"a.parquet": part([{"x": 0.5}]), "b.parquet": part([{"x": Decimal("0.1")}])}, "decimals in one and floats"),
         ({"a.parquet": part(1), "_metadata": summary("b.parquet")}, "b.parquet, which is missing"),
         ({"model-00001-of-00002.safetensors": shard("a")}, "only 1 of the 2 files"),
     ],

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -51,9 +51,30 @@ def common_schema(schemas: Sequence[Any]) -> Any:
 
     try:
         each = [pa.schema(map(relaxed, one), one.metadata) for one in schemas]
-        return pa.unify_schemas(each, promote_options="permissive")
+        common = pa.unify_schemas(each, promote_options="permissive")
     except (pa.ArrowInvalid, pa.ArrowTypeError) as error:
         raise ValueError(f"its parts have no common schema ({error}); load them separately") from None
+    # pyarrow refuses other casts that lose digits, but not this one.
+    floats = {path for path, kind in _leaves(pa.struct(common)) if pa.types.is_floating(kind)}
+    for one in schemas:
+        for path, kind in _leaves(pa.struct(one)):
+            if path in floats and pa.types.is_decimal(kind):
+                raise ValueError(
+                    f"its parts have no common schema (column {path[0]!r} has decimals in one and floats in another); "
+                    "load them separately"
+                )
+    return common
+
+
+def _leaves(kind: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """The types of the values in a nested type, with the names of the struct fields that lead to them."""
+    if pa.types.is_dictionary(kind):
+        yield from _leaves(kind.value_type, path)
+    elif not kind.num_fields:
+        yield path, kind
+    else:
+        for field in map(kind.field, range(kind.num_fields)):
+            yield from _leaves(field.type, (*path, field.name) if pa.types.is_struct(kind) else path)
 
 
 def with_pandas_types(schema: Any, parts: Sequence[Any]) -> Any:
