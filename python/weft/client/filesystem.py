@@ -36,6 +36,7 @@ from weft.api.names import NameInfo
 from weft.client.cluster import Cluster, connect
 from weft.client.objects.new_versions import NewVersions, remove_moved
 from weft.client.objects.temporary_files import ScratchFile
+from weft.client.regions.undetached_attachments import report_loss
 from weft.model.errors import InvalidField, ObjectNotFound, ObjectReplaced
 from weft.model.object_name import parse_object_name
 
@@ -372,6 +373,9 @@ class _NewObject(io.BufferedRandom):
                 return
             if error is not None and error is not before and _is_leaving_with_statement(error):
                 self._fail(error)
+            elif sys.is_finalizing():
+                # Python has stopped imports and threads. Before that, a text file around this one still had data.
+                report_loss(f"weft://{self._name} was not stored, because it was still open at exit; close it first")
             else:
                 self._store(self.fileno())
         finally:

@@ -362,3 +362,29 @@ def test_get_of_a_file_name_explains_names(one_node: ObjectCluster, tmp_path: Pa
     one_node.cluster.put(tmp_path / "a.npy")
     with pytest.raises(weft.errors.ObjectNotFound, match="weft put FILE --name NAME"):
         one_node.cluster.get("a.npy")
+
+
+AT_EXIT = {
+    "handler": "atexit.register(fs.pipe_file, name, b'kept')",
+    "thread": "threading.Thread(target=lambda: (threading.main_thread().join(), fs.pipe_file(name, b'kept'))).start()",
+}
+
+
+def run_until_exit(nodes: ObjectCluster, name: str, statements: str) -> subprocess.CompletedProcess[str]:
+    arguments = f"url={nodes.url!r}, secret={nodes.cluster.secret.decode()!r}"
+    program = f"import atexit, fsspec, threading; fs = fsspec.filesystem('weft', {arguments}); name = {name!r}"
+    command = [sys.executable, "-c", f"{program}\n{statements}"]
+    return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+
+
+@pytest.mark.parametrize("how", AT_EXIT)
+def test_file_is_stored_while_the_program_exits(one_node: ObjectCluster, how: str) -> None:
+    done = run_until_exit(one_node, f"exit/{how}", AT_EXIT[how])
+    assert (done.returncode, done.stderr) == (0, ""), done.stderr
+    assert one_node.cluster.get(f"exit/{how}") == b"kept"
+
+
+@pytest.mark.parametrize("mode", ["w", "a"])
+def test_file_that_is_open_at_exit_fails_the_program(one_node: ObjectCluster, mode: str) -> None:
+    done = run_until_exit(one_node, "exit/open", f"file = fs.open(name, {mode!r}); file.write('lost')")
+    assert (done.returncode, "weft://exit/open was not stored" in done.stderr) == (1, True), done.stderr

@@ -2,13 +2,14 @@
 
 import math
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import cycle, product
 from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
+
+from weft.runtime.call_threads import CallThreads
 
 Shape = tuple[int, ...]
 Index = tuple[slice, ...]
@@ -86,7 +87,7 @@ def read_blocks(
 def prefetched[T](items: Iterable[T]) -> Generator[T]:
     """The same items. A thread produces each while the caller uses the one before. Close it after an error."""
     wrapped = ((item,) for item in items)
-    with ThreadPoolExecutor(1, "weft-prefetch") as thread:
+    with CallThreads(1, "weft-prefetch") as thread:
         pending = thread.submit(next, wrapped, None)
         while (found := pending.result()) is not None:
             pending = thread.submit(next, wrapped, None)

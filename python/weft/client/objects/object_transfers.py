@@ -18,7 +18,6 @@ import os
 import random
 import secrets
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from msgspec import Struct
@@ -67,6 +66,7 @@ from weft.model.errors import (
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size
 from weft.model.object_name import OWN_FOLDER, parse_object_name
 from weft.model.remedy import MTU_REMEDY
+from weft.runtime.call_threads import CallThreads
 
 _TARGETS_AT_ONCE: Final = 8
 """Threads of one put; each keeps a chunk in memory."""
@@ -277,7 +277,7 @@ class Objects:
         stored: list[str] = []
         reasons: dict[str, str] = {}
         passed_over: dict[str, str] = {}
-        with ThreadPoolExecutor(_TARGETS_AT_ONCE, thread_name_prefix="weft put") as threads:
+        with CallThreads(_TARGETS_AT_ONCE, "weft put") as threads:
             while len(stored) < wanted:
                 answer = self._session.ask(_await_targets(self._session, object_hash, sorted(reasons)))
                 passed_over = answer.passed_over
