@@ -95,8 +95,14 @@ $(BUILD)/core $(BUILD)/installed: $(BUILD)/venv $(BUILD)/PROFILE pyproject.toml 
 	@$(MATURIN) develop --profile $(PROFILE) --generate-stubs >$(BUILD)/install.log 2>&1 || { cat $(BUILD)/install.log; exit 1; }
 	@touch $(BUILD)/python $(BUILD)/core $@
 
+# Tags the newest wheel for older Pythons too. pip then refuses it there by its Requires-Python, and names the version to
+# install. By the tag, it would only say "not a supported wheel on this platform".
+RETAG = $(PYTHON) $(INSTALL) --constraint constraints.txt wheel==0.48.0 && \
+  $(PYTHON) -m wheel tags --remove --python-tag cp311 "$$(ls -t dist/*.whl | head -n 1)" >/dev/null
+
 wheel: build  ## makes dist/weft_memory-*.whl, to install on machines without Rust
 	@$(MATURIN) build --generate-stubs --release --out dist >$(BUILD)/wheel.log 2>&1 || { cat $(BUILD)/wheel.log; exit 1; }
+	@$(RETAG)
 	@ls -t dist/*.whl | head -n 1
 
 # zig has the C library of every age and machine, so one computer builds for all.
@@ -109,7 +115,8 @@ wheels: $(BUILD)/venv  ## makes dist/*.whl for every Linux since 2018, on x86-64
 	  { rustup target add $$target && \
 	    PATH="$(CURDIR)/$(VENV)/bin:$$PATH" cargo zigbuild --release --target $$target.2.28 --package weft-preload && \
 	    install -m 755 $(CARGO_TARGET_DIR)/$$target/release/libweft_preload.so $(PRELOAD) && \
-	    $(MATURIN) build --generate-stubs --release --zig --target $$target --compatibility manylinux_2_28 --out dist; \
+	    $(MATURIN) build --generate-stubs --release --zig --target $$target --compatibility manylinux_2_28 --out dist && \
+	    $(RETAG); \
 	  } >$(BUILD)/wheels.log 2>&1 || { cat $(BUILD)/wheels.log; exit 1; }; done
 	@test ! -e $(BUILD)/libweft_preload.so || mv $(BUILD)/libweft_preload.so $(PRELOAD)
 	@ls -t dist/*manylinux_2_28*.whl | head -n 2

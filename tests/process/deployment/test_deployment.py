@@ -31,12 +31,29 @@ exec kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certs --toke
 """
 
 
+def newest_wheel() -> Path:
+    wheels = list((ROOT / "dist").glob("*.whl"))
+    if not wheels:
+        pytest.skip("there is no wheel; `make test-deployment` builds it")
+    return max(wheels, key=lambda wheel: wheel.stat().st_mtime)
+
+
+@pytest.mark.parametrize("version", ["3.11", "3.13", "3.14", "3.15"])
+def test_wheel_installs_or_names_the_required_python(version: str, tmp_path: Path) -> None:
+    """An image that is based on Debian 12 has Python 3.11, and one on Debian 13 has 3.13."""
+    options = ["--no-index", "--no-deps", "--no-compile", "--python-version", version, "--target", str(tmp_path)]
+    command = [sys.executable, "-m", "pip", "install", *options, str(newest_wheel())]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    is_too_old = version in ("3.11", "3.13")
+    assert done.returncode == int(is_too_old), done.stderr
+    assert (f"requires a different Python: {version}.0 not in '>=3.14'" in done.stderr) == is_too_old, done.stderr
+
+
 def test_image_builds_and_runs(tmp_path: Path) -> None:
     """The base image is made of debootstrap's files and this Python, so that no registry is needed."""
     require("podman")
     require("debootstrap")
-    if not list((ROOT / "dist").glob("*.whl")):
-        pytest.skip("there is no wheel; `make test-deployment` builds it")
+    newest_wheel()
     _, build, start, invite = block("recipes/containers.md", "sh", "make wheel").splitlines()
     prepare = f"""
         debootstrap --variant=minbase --include=ca-certificates,libffi8,libsqlite3-0 bookworm base >/dev/null
