@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable
 
 from benches.rounds import Row, Sample, heading, in_turn
-from weft.availability.layer import commit_to
-from weft.availability.layers.celestia.commitment import share_commitment
+from weft.ledger.availability.layer import commit_to
+from weft.ledger.availability.layers.celestia.commitment import share_commitment
 from weft.model.celestia_namespace import parse_namespace
 
 MIB = 1 << 20

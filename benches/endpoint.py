@@ -13,7 +13,7 @@ import numpy as np
 import weft
 from benches.rounds import beside
 from benches.timed_transfers import WALK_BYTES, content, time_transfers
-from weft.client.security import configure_encryption, configure_tls
+from weft.client.connection.security import configure_encryption, configure_tls
 from weft.dataplane.endpoint import Endpoint
 
 SECRET = b"a secret for figures"

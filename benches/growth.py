@@ -17,12 +17,12 @@ import weft
 from harness.fakes import FakeClock
 from weft.agent.rtt_schedule import PeerAddress, Peers
 from weft.coordinator.app import Coordinator, Limits
-from weft.core.silent_nodes import NODE_LOST_MS
-from weft.journal import MemoryJournal
+from weft.ledger.core.silent_nodes import NODE_LOST_MS
+from weft.ledger.journal import MemoryJournal
 from weft.model.ids import NodeId
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.system_clock import SystemRandom
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 KEEPERS = 5
 """The nodes with object stores, in the jobs about objects."""

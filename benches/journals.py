@@ -23,7 +23,7 @@ from harness.core import CoreHarness, register_node
 from harness.journal_servers import NatsServer, PostgresServer
 from harness.servers import Coordinator
 from harness.unavailable import if_available
-from weft.journal import Journal, SqliteJournal, open_shared_journal
+from weft.ledger.journal import Journal, SqliteJournal, open_shared_journal
 from weft.model.batch import SealedBatch
 from weft.model.ids import Position
 from weft.model.journal_address import JournalPlace

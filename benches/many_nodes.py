@@ -26,12 +26,12 @@ from benches.coordinators import bench_folder, post
 from benches.load import TOKEN, spell
 from harness.servers import Coordinator, Server
 from weft.api.heartbeat import BEAT_WAIT_MS, PEERS_REPORTED_MAX, PEERS_VERSION, BeatReply
+from weft.api.rotation.messages import sign
 from weft.api.secret import KeyringReport
-from weft.client.open_files_limit import raise_open_files_limit
-from weft.keys.messages import sign
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.keyring import Phase
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
+from weft.runtime.open_files_limit import raise_open_files_limit
 
 JOINS_PER_S, STEADY_S, DEADLINE_S = 100, 30, 600
 RETRY_S = 5

@@ -20,8 +20,9 @@ import weft
 from benches.rounds import PROGRAM_SECONDS_MAX, Row, Sample, heading, in_turn
 from harness.cgroups import confine, control_group
 from harness.unavailable import if_available
-from weft.cli.demo.cluster import OWN_SETTINGS, DemoNode, start_coordinator, start_node
+from weft.cli.demo.cluster import DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 
 MIB = 1 << 20
 SECRET = "a bench's secret, which is long enough for a cluster"

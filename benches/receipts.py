@@ -19,7 +19,7 @@ from harness.servers import Server
 from weft.cli.demo.cluster import wait_for_committee
 from weft.cli.demo.ports import PortBlock
 from weft.client import Client
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 MEMBERS = 4
 SINGLE = 5

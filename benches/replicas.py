@@ -13,8 +13,9 @@ from contextlib import contextmanager
 
 import weft
 from benches.rounds import Row, heading, shown
-from weft.cli.demo.cluster import OWN_SETTINGS, DemoNode, start_coordinator, start_node
+from weft.cli.demo.cluster import DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 from weft.model.grant import http_token
 
 _SECRET = "5" * 64

@@ -10,8 +10,9 @@ import time
 import numpy
 
 import weft
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 from weft.model.sizes import format_size, parse_size
 
 _SECRET = "a secret for the benchmark"

@@ -7,10 +7,10 @@ import tracemalloc
 
 from harness.core import CoreHarness
 from weft.coordinator.writer.writer import BATCH_COMMANDS_MAX
-from weft.core.hash_ring import RING_POINTS_MAX, Ring, RingNode
-from weft.core.replay import follow
-from weft.core.state import State, state_digest
-from weft.journal.batch_verification import StoredBatch, verify_run
+from weft.ledger.core.hash_ring import RING_POINTS_MAX, Ring, RingNode
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import State, state_digest
+from weft.ledger.journal.batch_verification import StoredBatch, verify_run
 from weft.model.commands import (
     AdmitBeat,
     Command,

@@ -9,7 +9,7 @@ from pathlib import Path
 from harness.interrupts import uninterrupted
 from harness.meanwhile import meanwhile
 from harness.unavailable import Unavailable
-from weft.cli.run.control_group import ControlGroup, new_group
+from weft.jobs.swap.control_group import ControlGroup, new_group
 from weft.model.errors import NotSupported
 
 _LOOK_S = 0.02

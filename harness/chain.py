@@ -19,9 +19,9 @@ from harness.servers import COORDINATOR, LISTENING
 from harness.unavailable import Unavailable
 from harness.waiting import wait_until
 from weft import config
-from weft.cometbft.program import INSTALL
 from weft.config.chain import spell_member
-from weft.keys.machine_key import KEY_FILE, open_machine_key
+from weft.config.machine_key import KEY_FILE, open_machine_key
+from weft.ledger.cometbft.program import INSTALL
 from weft.model.grant import http_token
 
 DEADLINE_S = 90.0

@@ -13,8 +13,9 @@ from typing import Self
 from harness import network
 from harness.machines import Machine
 from harness.processes import ROOT
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node
+from weft.cli.demo.cluster import DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 # Children start in another directory. `absolute` keeps the symbolic link that makes a Python a virtual environment's.
 PYTHON = str(Path(os.environ.get("WEFT_BENCH_PYTHON") or sys.executable).absolute())

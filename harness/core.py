@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Sequence
 
 from harness.fakes import CountingRandom
-from weft.core.decision_context import DecisionContext
-from weft.core.dispatch import apply, decide
-from weft.core.replay import close_batch, follow
-from weft.core.state import Draft, State
-from weft.journal import Journal
+from weft.ledger.core.decision_context import DecisionContext
+from weft.ledger.core.dispatch import apply, decide
+from weft.ledger.core.replay import close_batch, follow
+from weft.ledger.core.state import Draft, State
+from weft.ledger.journal import Journal
 from weft.model.batch import Batch, Entry, SealedBatch, seal
 from weft.model.commands import AdmitBeat, Command, FoundCluster, OpenLedger, OpenTerm, RegisterNode
 from weft.model.constants import LedgerPolicy

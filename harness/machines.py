@@ -12,7 +12,7 @@ from pathlib import Path
 from harness.processes import DEADLINE_S as DEADLINE_S
 from harness.processes import Service
 from harness.unavailable import Unavailable
-from weft.cli.demo.cluster import OWN_SETTINGS
+from weft.config.cluster_variables import OWN_SETTINGS
 
 _WITH_HOSTNAME = 'hostname "$1" && shift && exec "$@"'
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from harness.machines import Machine, administer
 from harness.processes import Service, environment
 from harness.unavailable import Unavailable
-from weft.cli.failure import CommandFailed
+from weft.runtime.command_failed import CommandFailed
 
 LENDER, BORROWER = Machine("lender", 1), Machine("borrower", 2)
 """The two ends of `link`."""

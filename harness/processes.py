@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, spawn
+from weft.config.cluster_variables import OWN_SETTINGS
 
 ROOT = Path(__file__).parents[1]
 DEADLINE_S = 60.0

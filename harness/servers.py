@@ -56,7 +56,7 @@ class Coordinator(Server):
 def emergency_server(directory: Path, port: int = 0) -> Server:
     """Start a server that keeps blobs."""
     flags = ("--port", str(port), "--data", str(directory))
-    return Server(sys.executable, "-m", "weft.availability.server", "emergency", *flags)
+    return Server(sys.executable, "-m", "weft.ledger.availability.server", "emergency", *flags)
 
 
 def attempt(*flags: str, **env: str) -> subprocess.CompletedProcess[str]:

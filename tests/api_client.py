@@ -12,10 +12,10 @@ import httpx
 
 from harness.fakes import SECRET, CountingRandom, FakeClock
 from weft.coordinator.app import Coordinator, Limits
-from weft.journal import Journal, MemoryJournal, SqliteJournal
+from weft.ledger.journal import Journal, MemoryJournal, SqliteJournal
 from weft.model.ids import Incarnation
 from weft.model.stripes import STRIPE_BYTES
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 
 class ApiClient:

@@ -18,7 +18,7 @@ from tests.markers import settings_of
 from tests.net_plugins import net_plugin, strict_libraries  # noqa: F401 - fixtures.
 from tests.short_suite import is_short, may_have_short_tests
 from weft import _native
-from weft.cli.demo.cluster import OWN_SETTINGS
+from weft.config.cluster_variables import OWN_SETTINGS
 from weft.dataplane import encryption, gpu_memory
 
 # With these, programs print colours into pipes, none on terminals, or lines of another width.

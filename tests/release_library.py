@@ -12,8 +12,8 @@ from pathlib import Path
 
 from tests.prerequisites import CAN_CREATE_NAMESPACES
 from tests.process.ordinary_user import HOME, as_ordinary_user
-from weft.cli.run.unservable_programs import LIBRARY, SHELL, find_obstacle
 from weft.dataplane import report_machine
+from weft.jobs.unservable_programs import LIBRARY, SHELL, find_obstacle
 
 _ROOT = Path(__file__).parents[1]
 _TESTS = (

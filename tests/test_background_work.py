@@ -15,12 +15,11 @@ import uvloop
 
 from tests.availability.lab import Lab, live
 from weft.agent.objects import service
-from weft.client import periodic
-from weft.coordinator_client.encryption import PROBE
-from weft.coordinator_client.http import AsyncHttpxHttp
+from weft.api.client.encryption import PROBE
+from weft.api.client.http import AsyncHttpxHttp
 from weft.dataplane import Message
 from weft.model.errors import Disconnected, WeftError
-from weft.runtime import restarting
+from weft.runtime import periodic, restarting
 from weft.runtime.http import HttpxHttp
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from weft import config
-from weft.coordinator_client import token_source
-from weft.coordinator_client.token_source import TokenSource
+from weft.api.client import token_source
+from weft.api.client.token_source import TokenSource
 from weft.model.errors import BadArgument, Misconfigured
 from weft.runtime.secret_socket import serve_secret
 

@@ -12,7 +12,14 @@ import msgspec
 import pytest
 
 from weft.api.engine_nodes import PoolBody, pool_to_body
-from weft.engine_files import FILES_MAX, EnginePools, Handoff, HandoffDirectory, process_is_alive, write_handoff
+from weft.runtime.engines.handoff_files import (
+    FILES_MAX,
+    EnginePools,
+    Handoff,
+    HandoffDirectory,
+    process_is_alive,
+    write_handoff,
+)
 
 HANDOFF: dict[str, Any] = {
     "pool_id": "pool-0",

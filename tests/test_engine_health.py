@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from weft import engine_health
-from weft.engine_files import Handoff, HandoffFile, to_snapshot
-from weft.engine_health import EngineHealth
 from weft.model.engine_pool import PoolSnapshot
+from weft.runtime.engines import health as engine_health
+from weft.runtime.engines.handoff_files import Handoff, HandoffFile, to_snapshot
+from weft.runtime.engines.health import EngineHealth
 
 
 class Engine:

@@ -15,7 +15,7 @@ from benches.rounds import ProgramKilled, Sample
 
 from harness.interrupts import uninterrupted
 from harness.swap import file_area
-from weft.cli.run.control_group import find_escaped_limit, find_swap_limit, groups_left, parent_group, task_limit
+from weft.jobs.swap.control_group import find_escaped_limit, find_swap_limit, groups_left, parent_group, task_limit
 from weft.model.errors import NotSupported
 
 BYTES = 3 << 20

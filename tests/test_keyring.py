@@ -5,11 +5,11 @@ from itertools import pairwise, product
 import pytest
 
 from weft import config
-from weft.keys.machine_key import open_machine_key
-from weft.keys.messages import open_successor, seal_successor
+from weft.api.rotation.messages import open_successor, seal_successor
+from weft.config.machine_key import open_machine_key
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.errors import BadMessage, Misconfigured
 from weft.model.keyring import Keyring, Phase, secret_id, successor
-from weft.receipts.publisher_key import PublisherKey
 
 OLD = b"an old\nsecret"
 FIRST = Keyring((OLD,))

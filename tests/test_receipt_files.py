@@ -9,14 +9,14 @@ from hypothesis import strategies as st
 from nacl.signing import SigningKey as PlainKey
 
 from weft.config.committee import safe_threshold
+from weft.ledger.receipts.optimistic import Verdict, challenge, issue_optimistic
+from weft.ledger.receipts.verification import handover_statement, make_receipt, tree_of, verify_receipt
 from weft.model.errors import BadReceipt
 from weft.model.ids import ClusterId
 from weft.model.merkle import MerkleTree, root_of_path
 from weft.model.receipt import Claim, Committee, Member, SignedRun, Statement, session_id, workload_id
 from weft.model.receipt_file import SignedReceipt
-from weft.receipts import Domain, SigningKey
-from weft.receipts.optimistic import Verdict, challenge, issue_optimistic
-from weft.receipts.verification import handover_statement, make_receipt, tree_of, verify_receipt
+from weft.model.signing_keys import Domain, SigningKey
 
 FIRST_KEY, SECOND_KEY = (PlainKey(bytes([number]) * 32) for number in (1, 2))
 """Used as the keys of two committees, because a threshold signature is a plain Ed25519 signature."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from weft.cli.run.control_group import ControlGroup
+from weft.jobs.swap.control_group import ControlGroup
 from weft.runtime import signal_relay
 from weft.runtime.signal_relay import FORWARDED, SignalRelay
 

@@ -3,7 +3,7 @@
 import pytest
 
 from weft.model.errors import BadSignature
-from weft.receipts import Domain, PublicKey, SigningKey, derive_seed, parse_public_key, verify
+from weft.model.signing_keys import Domain, PublicKey, SigningKey, derive_seed, parse_public_key, verify
 
 SECRET = b"a cluster's secret"
 

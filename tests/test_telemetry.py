@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from weft.telemetry import REPEATED_MAX, SERIES_MAX, Log, LogBridge, Metrics
+from weft.runtime.telemetry import REPEATED_MAX, SERIES_MAX, Log, LogBridge, Metrics
 
 
 def test_metrics_are_sorted_with_help_and_type() -> None:

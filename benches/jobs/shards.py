@@ -14,7 +14,7 @@ from pathlib import Path
 
 from benches.jobs.modes import LIBRARY_MODES, Setup
 from harness.processes import ROOT
-from weft.cli.run.process_tree import descendants
+from weft.jobs.process_tree import descendants
 
 _SOURCE = ROOT / "harness/parallel_fill.c"
 _SHARE_MAX = 0.4

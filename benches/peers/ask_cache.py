@@ -8,8 +8,9 @@ import numpy as np
 
 import weft
 from benches.peers.timing import FILLED, WALK_BYTES, Operation, finish, measure_all, operations
-from weft.cli.demo.cluster import OWN_SETTINGS, DemoNode, start_coordinator, start_node
+from weft.cli.demo.cluster import DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 
 SECRET = "a benchmark's secret, of enough letters"
 PATIENCE_MS = 5_000

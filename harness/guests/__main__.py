@@ -25,7 +25,7 @@ def main() -> int:
     settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("WEFT_BENCH_")]
     steps = [
         # Files are slow to read for the first time, and a coordinator has only seconds to start.
-        [sys.executable, "-c", "import weft.agent.__main__, weft.cli.run.command, weft.coordinator.__main__"],
+        [sys.executable, "-c", "import weft.agent.__main__, weft.cli.run, weft.coordinator.__main__"],
         ["env", *settings, "WEFT_BENCH_OUT=/tmp", *parser.parse_args().command],
     ]
     cpus, flags = (2, ()) if uses_kvm() else (1, COUNTING_CLOCK)

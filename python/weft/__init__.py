@@ -15,23 +15,23 @@ from typing import TYPE_CHECKING, Any, Final
 from weft.model.version import VERSION
 
 if TYPE_CHECKING:
-    from weft.client import uccl
+    from weft.api.client.client import AsyncClient, Client
     from weft.client.arrays.array import Array
     from weft.client.cache import Cache
     from weft.client.cluster import Cluster, connect
+    from weft.client.connection.endpoint import Endpoint
+    from weft.client.pager.start_pager import PagerHandle, start_pager
     from weft.client.regions.attachment import Attachment
     from weft.client.regions.region import Region
     from weft.client.sharing.shared_value import SharedValue
-    from weft.client.start_pager import PagerHandle, start_pager
-    from weft.client.transfers.endpoint import Endpoint
+    from weft.client.transfers import uccl
     from weft.client.transfers.member import Member
-    from weft.coordinator_client.client import AsyncClient, Client
     from weft.dataplane.endpoint import Advert, Notification, Peer, Registration
     from weft.dataplane.pager import Local, Remote, Unknown
     from weft.dataplane.stats import FaultStats, PageHeat
     from weft.dataplane.transfer import Transfer
+    from weft.ledger.receipts.verification import verify_receipt
     from weft.model import errors
-    from weft.receipts.verification import verify_receipt
 
 __version__: Final = VERSION
 
@@ -72,21 +72,21 @@ _NAMES_BY_MODULE: Final = {
     "weft.client.regions.attachment": ("Attachment",),
     "weft.client.regions.region": ("Region",),
     "weft.client.sharing.shared_value": ("SharedValue",),
-    "weft.client.start_pager": ("PagerHandle", "start_pager"),
-    "weft.client.transfers.endpoint": ("Endpoint",),
+    "weft.client.pager.start_pager": ("PagerHandle", "start_pager"),
+    "weft.client.connection.endpoint": ("Endpoint",),
     "weft.client.transfers.member": ("Member",),
-    "weft.coordinator_client.client": ("AsyncClient", "Client"),
+    "weft.api.client.client": ("AsyncClient", "Client"),
     "weft.dataplane.endpoint": ("Advert", "Notification", "Peer", "Registration"),
     "weft.dataplane.pager": ("Local", "Remote", "Unknown"),
     "weft.dataplane.stats": ("FaultStats", "PageHeat"),
     "weft.dataplane.transfer": ("Transfer",),
-    "weft.receipts.verification": ("verify_receipt",),
+    "weft.ledger.receipts.verification": ("verify_receipt",),
 }
 
 
 def __getattr__(name: str) -> Any:
     if name in ("errors", "uccl"):
-        return import_module("weft.model.errors" if name == "errors" else "weft.client.uccl")
+        return import_module("weft.model.errors" if name == "errors" else "weft.client.transfers.uccl")
     home = next((module for module, names in _NAMES_BY_MODULE.items() if name in names), None)
     if home is None:
         raise AttributeError(f"module 'weft' has no attribute {name!r}")

@@ -23,18 +23,18 @@ from weft.agent.objects.service import Stock
 from weft.agent.settings import NodeSettings
 from weft.agent.sleep_watch import PowerState
 from weft.agent.status_log import StatusLog
+from weft.api.client.coordinator_api import CoordinatorApi as Questions
+from weft.api.client.flow import Flow, run_async
+from weft.api.client.http import AsyncHttpxHttp
+from weft.api.client.interfaces import Request, Response
+from weft.api.client.system_clock import AsyncSystemClock
 from weft.coordinator.app import Coordinator
-from weft.coordinator_client.coordinator_api import CoordinatorApi as Questions
-from weft.coordinator_client.flow import Flow, run_async
-from weft.coordinator_client.http import AsyncHttpxHttp
-from weft.coordinator_client.interfaces import Request, Response
-from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import PeerDistance, RdmaRecord, RegisteredEndpoint, TransportReport
-from weft.journal import MemoryJournal
+from weft.ledger.journal import MemoryJournal
 from weft.model.cache import CacheCounts
 from weft.model.errors import Disconnected, NoMemory, TimedOut, Unreachable
 from weft.model.ids import NodeId
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 MIB = 1 << 20
 # Every condition of these tests holds within milliseconds; exceeding this means a defect.

@@ -18,16 +18,16 @@ from tests.agent.local_cluster import (
 )
 from weft.agent.cloud_settings import CloudSettings, coordinator_of, name_of, read_cloud
 from weft.agent.settings import read_settings
+from weft.api.client.call import ApiCall
+from weft.api.client.flow import Flow
+from weft.api.client.retry import perform
 from weft.api.engine_nodes import PoolNodeInfo, PoolNodeList
 from weft.config import read_coordinator_settings
 from weft.coordinator.app import Limits
-from weft.coordinator_client.call import ApiCall
-from weft.coordinator_client.flow import Flow
-from weft.coordinator_client.retry import perform
 from weft.dataplane import MachineMemory
-from weft.engine_files import Handoff, write_handoff
 from weft.model.constants import DRAIN_MS_MAX
 from weft.model.errors import CloudProfileOff, Misconfigured, MissingToken
+from weft.runtime.engines.handoff_files import Handoff, write_handoff
 
 pytestmark = pytest.mark.coordinator(home=False)
 

@@ -9,7 +9,7 @@ from tests.agent.local_cluster import MIB, FakeMemory, until
 from weft.agent.extent_plan import Holdings, WantedExtent
 from weft.agent.extent_worker import ReservationWorker
 from weft.agent.status_log import StatusLog
-from weft.coordinator_client.system_clock import AsyncSystemClock
+from weft.api.client.system_clock import AsyncSystemClock
 from weft.model.ids import Generation, RegionId
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from tests.agent.local_cluster import MIB, FakeMemory, LocalCluster, local_cluster, until, wait_for_value
 from weft.agent.load import Load
+from weft.api.client.interfaces import Request, Response
 from weft.api.heartbeat import PEERS_REPORTED_MAX
-from weft.coordinator_client.interfaces import Request, Response
 from weft.dataplane import PeerDistance, TransportReport
 
 LOAD = Load(cpu_free=0.5, ram_free_mb=1_024.0, io_pressure=0.25)

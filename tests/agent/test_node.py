@@ -23,12 +23,12 @@ from tests.agent.local_cluster import (
 )
 from weft.agent.node import Agent
 from weft.agent.status_log import StatusLog
+from weft.api.client.call import ApiCall
+from weft.api.client.flow import Flow
+from weft.api.client.retry import perform
+from weft.api.client.system_clock import AsyncSystemClock
 from weft.api.cluster import ClusterDestroyedBody
 from weft.coordinator.writer.writer import internal_cause
-from weft.coordinator_client.call import ApiCall
-from weft.coordinator_client.flow import Flow
-from weft.coordinator_client.retry import perform
-from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import PeerDistance, RdmaRecord
 from weft.model.commands import FoundCluster
 from weft.model.endpoint import parse_gid

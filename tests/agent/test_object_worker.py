@@ -11,8 +11,8 @@ from weft.agent.objects.plan import ReplicaFinding, WantedCopy
 from weft.agent.objects.service import Pace, no_pace
 from weft.agent.objects.worker import ObjectWorker
 from weft.agent.status_log import StatusLog
+from weft.api.client.system_clock import AsyncSystemClock
 from weft.api.heartbeat import CopyOrder, StoreTarget
-from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.model.errors import (
     Disconnected,
     ObjectCorrupt,

@@ -11,10 +11,10 @@ import pytest
 from tests.agent.local_cluster import LocalCluster, found_coordinator, until
 from tests.agent.test_cloud_settings import DEADLINE_S, cloud, nodes, wait_for_node
 from weft.agent.pool_report import BEAT_POOLS_BYTES_MAX, PoolReport, PoolReporter
+from weft.api.client.interfaces import Request, Response
 from weft.api.engine_nodes import PoolBody, PoolNodeInfo
 from weft.api.route import BODY_BYTES_MAX
-from weft.coordinator_client.interfaces import Request, Response
-from weft.engine_files import FILE_BYTES_MAX, Handoff, write_handoff
+from weft.runtime.engines.handoff_files import FILE_BYTES_MAX, Handoff, write_handoff
 
 pytestmark = pytest.mark.coordinator(home=False)
 

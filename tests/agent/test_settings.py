@@ -82,7 +82,7 @@ def test_own_name_in_the_hosts_file_stands_for_the_network_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("weft.config.resolve_host", lambda host, _: {"box": "127.0.1.1"}.get(host, host))
-    monkeypatch.setattr("weft.client.announced_address.reachable_address", lambda: "203.0.113.7")
+    monkeypatch.setattr("weft.client.connection.announced_address.reachable_address", lambda: "203.0.113.7")
 
     result = settings(tmp_path, {"WEFT_SECRET": "s"}, host="box")
     assert (is_wildcard(result.listen_host), result.host, result.host_changes) == (True, "203.0.113.7", True)

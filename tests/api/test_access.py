@@ -8,17 +8,17 @@ import pytest
 
 from tests.api_client import FakeLender, node_body
 from weft.api.openapi import describe
+from weft.api.rotation.messages import sign
 from weft.api.routes import ROUTES
 from weft.api.secret import KeyringReport, RotationOrder
-from weft.core.snapshot import capture, restore
-from weft.core.snapshot import describe as snapshot_of
-from weft.core.state import state_digest
-from weft.keys.messages import sign
+from weft.ledger.core.snapshot import capture, restore
+from weft.ledger.core.snapshot import describe as snapshot_of
+from weft.ledger.core.state import state_digest
 from weft.model.access import KEYS_PER_NAME_MAX, Recipient, Rotation
 from weft.model.grant import read_only_token
 from weft.model.keyring import Phase
+from weft.model.signing_keys import Domain, SigningKey
 from weft.model.stripes import STRIPE_BYTES
-from weft.receipts import Domain, SigningKey
 
 WRITER, OTHER, *SPARE = (SigningKey(bytes([number]) * 32, Domain.MACHINE) for number in range(10))
 GUARDED = [route for route in ROUTES if not route.open_to_all]

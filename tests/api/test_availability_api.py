@@ -10,8 +10,8 @@ import pytest
 from harness.fakes import FakeClock
 from tests.api_client import ApiClient, running_coordinator
 from tests.availability.lab import ALL, Chance
-from weft.availability.layer import LayerHealth, commit_to
-from weft.availability.layers import MemoryLayer
+from weft.ledger.availability.layer import LayerHealth, commit_to
+from weft.ledger.availability.layers import MemoryLayer
 from weft.model.availability import LAYER_BLOB_BYTES_MAX, AvailabilityPolicy, Role
 from weft.model.errors import PendingFailed
 from weft.testing.faults import Fault

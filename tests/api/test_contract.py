@@ -11,14 +11,15 @@ import msgspec
 import pytest
 
 from tests.api_client import ApiClient, node_body, running_coordinator
-from weft import __version__, telemetry
+from weft import __version__
 from weft.api.errors import STATUS, Family, envelope, status_of, status_of_class
 from weft.api.openapi import describe
 from weft.api.routes import ROUTES, Route
+from weft.api.server.request import read_body
 from weft.coordinator.writer.follower_requests import FROM_STATE
 from weft.model.errors import LenderSilent, NodeNotFound, TimedOut, Unavailable, WeftError
 from weft.model.patterns import words_for
-from weft.serve.request import read_body
+from weft.runtime import telemetry
 
 GOLDEN = Path(__file__).parent / "openapi.json"
 WITH_BODY = [route for route in ROUTES if route.body is not None]

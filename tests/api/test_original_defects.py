@@ -10,7 +10,7 @@ from tests.api_client import (
     running_coordinator,
     tcp_endpoint,
 )
-from weft.journal import SqliteJournal
+from weft.ledger.journal import SqliteJournal
 
 
 async def test_removing_node_removes_its_endpoint(client: ApiClient) -> None:

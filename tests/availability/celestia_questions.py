@@ -9,7 +9,7 @@ from typing import Any
 
 import httpx
 
-from weft.availability.layers.celestia.commitment import share_commitment
+from weft.ledger.availability.layers.celestia.commitment import share_commitment
 from weft.model.celestia_namespace import parse_namespace
 
 RECORDED = Path(__file__).parents[1] / "vectors" / "celestia_node_answers.json"

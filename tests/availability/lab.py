@@ -9,22 +9,22 @@ from typing import Any
 
 from harness.core import register_node
 from harness.fakes import SECRET
-from weft.availability.layer import Commitment
-from weft.availability.layers import MemoryLayer
-from weft.availability.notes import Notes
-from weft.availability.service import LogAvailability
 from weft.coordinator.app import Coordinator, Limits
 from weft.coordinator.writer.idempotency import CommandResult
-from weft.core.state import state_digest
-from weft.journal import MemoryJournal
-from weft.journal.envelope import Kind, unwrap
+from weft.ledger.availability.layer import Commitment
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.notes import Notes
+from weft.ledger.availability.service import LogAvailability
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal import MemoryJournal
+from weft.ledger.journal.envelope import Kind, unwrap
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.availability import AvailabilityPolicy, LayerStanding, ReconcilePolicy, Role, Thresholds
 from weft.model.batch import SealedBatch
 from weft.model.commands import Command, FoundCluster
 from weft.model.ids import Cause, ClusterId, Position, RequestId
 from weft.model.keyring import Keyring
-from weft.receipts.publisher_key import PublisherKey
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 from weft.testing.clock import ProcessClock
 from weft.testing.loop import SimulatedLoop
 

@@ -11,9 +11,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Protocol
 
-from weft.availability.archive import Archive
-from weft.availability.layer import Commitment, Cursor, Layer, LayerHealth
-from weft.availability.layers import (
+from weft.api.server import Gate
+from weft.api.server.server import HttpServer, bind
+from weft.ledger.availability.archive import Archive
+from weft.ledger.availability.layer import Commitment, Cursor, Layer, LayerHealth
+from weft.ledger.availability.layers import (
     CelestiaLayer,
     EmergencyLayer,
     HttpxHttp,
@@ -21,17 +23,15 @@ from weft.availability.layers import (
     QuorumLayer,
     ValidatorAddress,
 )
-from weft.availability.server.blob_log import BlobLog
-from weft.availability.server.blob_store import BlobStore
-from weft.availability.server.service import Witness
-from weft.journal.envelope import Publisher
+from weft.ledger.availability.server.blob_log import BlobLog
+from weft.ledger.availability.server.blob_store import BlobStore
+from weft.ledger.availability.server.service import Witness
+from weft.ledger.journal.envelope import Publisher
 from weft.model.celestia_namespace import Namespace, parse_namespace
 from weft.model.errors import Disconnected, WeftError
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.interfaces import Answer, Clock
-from weft.serve import Gate
-from weft.serve.server import HttpServer, bind
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 from weft.testing.celestia import ChainDouble, Fate, NodeDouble, mint_token
 from weft.testing.faults import Fault
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from weft.availability.archive import INDEX_NAME, Archive, Place
-from weft.availability.layer import commit_to
+from weft.ledger.availability.archive import INDEX_NAME, Archive, Place
+from weft.ledger.availability.layer import commit_to
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
 from weft.runtime.closing import closing
 
@@ -66,7 +66,7 @@ def test_unsynced_name_is_synced_when_blob_is_kept_again(tmp_path: Path, monkeyp
         await archive.keep([(COMMITMENT, BLOB)])
 
     run(tmp_path, keep)
-    monkeypatch.setattr("weft.availability.archive.sync_directory", synced.append)
+    monkeypatch.setattr("weft.ledger.availability.archive.sync_directory", synced.append)
     run(tmp_path, keep)
     assert sorted(synced) == [tmp_path / "blobs", file_of(tmp_path).parent]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from weft.availability.server.blob_log import _CRC, _HEAD, FILE_NAME, HEAD_BYTES, BlobLog, NewBlob
+from weft.ledger.availability.server.blob_log import _CRC, _HEAD, FILE_NAME, HEAD_BYTES, BlobLog, NewBlob
 from weft.model.digest_encoding import sha3_hex
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed, LayerUnknown, Misconfigured
 
@@ -244,7 +244,7 @@ def test_failed_sync_blocks_writes_until_reopened(tmp_path: Path, monkeypatch: p
 
 def test_killed_process_keeps_acknowledged_blob(tmp_path: Path) -> None:
     program = (
-        "import os, pathlib, sys; from weft.availability.server.blob_log import BlobLog, NewBlob; "
+        "import os, pathlib, sys; from weft.ledger.availability.server.blob_log import BlobLog, NewBlob; "
         "from weft.model.digest_encoding import sha3_hex; "
         "log = BlobLog(pathlib.Path(sys.argv[1])); log.append([NewBlob(sha3_hex(b'kept'), b'kept', 0)]); "
         "os.kill(os.getpid(), 9)"

@@ -11,14 +11,20 @@ from harness.core import CoreHarness, register_node
 from tests.availability.lab import KEY, POLICY, Lab
 from tests.availability.stages import CelestiaStage, check_health, open_stage
 from tests.availability.test_log_assembly import rebuild
-from weft.availability.blob_parts import CELESTIA_BLOB_BYTES_MIN, PARTED_BYTES_MIN, PartAssembler, find_blob, wrap_batch
-from weft.availability.layer import LayerHealth, Receipt, commit_to
-from weft.availability.layers import MemoryLayer
-from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.coordinator.app import Limits
-from weft.core.state import state_digest
-from weft.journal.envelope import Kind, unwrap, wrap
-from weft.journal.snapshot_store import Piece
+from weft.ledger.availability.blob_parts import (
+    CELESTIA_BLOB_BYTES_MIN,
+    PARTED_BYTES_MIN,
+    PartAssembler,
+    find_blob,
+    wrap_batch,
+)
+from weft.ledger.availability.layer import LayerHealth, Receipt, commit_to
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.log_assembly import Target, rebuild_from_layers
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal.envelope import Kind, unwrap, wrap
+from weft.ledger.journal.snapshot_store import Piece
 from weft.model.availability import LAYER_BLOB_BYTES_MAX, LayerStanding, Role
 from weft.model.batch import SealedBatch, seal
 from weft.model.digest_encoding import canonical_bytes

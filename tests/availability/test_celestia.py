@@ -17,12 +17,12 @@ from tests.availability.stages import (
     run_on_stage,
     scan_all,
 )
-from weft.availability.consistency import compare
-from weft.availability.layer import UNREAD, Commitment, Cursor, Layer, LayerHealth, commit_to
-from weft.availability.layers import RetryingLayer
-from weft.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE
-from weft.availability.layers.celestia.layer import network_of
-from weft.journal.envelope import Kind, Publisher, unwrap, wrap
+from weft.ledger.availability.consistency import compare
+from weft.ledger.availability.layer import UNREAD, Commitment, Cursor, Layer, LayerHealth, commit_to
+from weft.ledger.availability.layers import RetryingLayer
+from weft.ledger.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE
+from weft.ledger.availability.layers.celestia.layer import network_of
+from weft.ledger.journal.envelope import Kind, Publisher, unwrap, wrap
 from weft.model.availability import Role
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import (
@@ -33,7 +33,7 @@ from weft.model.errors import (
     LayerRefused,
 )
 from weft.model.ids import ClusterId
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.testing.celestia import mint_token
 
 BLOB = b"a batch"
@@ -78,7 +78,7 @@ def test_large_heights_are_read_in_smaller_groups(tmp_path: Path, monkeypatch: p
                 await asyncio.sleep(0.005)
                 stage.chain.produce()
             await putting
-        monkeypatch.setattr("weft.availability.layers.celestia.rpc.CELESTIA_ANSWER_BYTES_MAX", 5_000)
+        monkeypatch.setattr("weft.ledger.availability.layers.celestia.rpc.CELESTIA_ANSWER_BYTES_MAX", 5_000)
         reader = stage.new_layer("another")
         assert (await scan_all(reader))[0] == blobs
         await reader.close()

@@ -11,9 +11,9 @@ from tests.availability.stages import (
     NAMESPACE,
     NAMESPACE_TEXT,
 )
-from weft.availability.layers.celestia.node import CelestiaNode
-from weft.availability.layers.celestia.node_errors import CallFailed, Meaning, meaning_of
-from weft.availability.layers.celestia.rpc import Rpc
+from weft.ledger.availability.layers.celestia.node import CelestiaNode
+from weft.ledger.availability.layers.celestia.node_errors import CallFailed, Meaning, meaning_of
+from weft.ledger.availability.layers.celestia.rpc import Rpc
 from weft.model.errors import (
     Disconnected,
     TimedOut,

@@ -17,10 +17,10 @@ from tests.availability.stages import (
     run_on_stage,
     scan_all,
 )
-from weft.availability.layer import LayerHealth, commit_to
-from weft.availability.layers import RetryingLayer
-from weft.availability.layers.celestia import unavailability
-from weft.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE
+from weft.ledger.availability.layer import LayerHealth, commit_to
+from weft.ledger.availability.layers import RetryingLayer
+from weft.ledger.availability.layers.celestia import unavailability
+from weft.ledger.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE
 from weft.model.errors import (
     LayerFailed,
     LayerRefused,

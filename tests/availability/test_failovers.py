@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from tests.availability.lab import INTERVAL_MS, MANUAL, POLICY, Lab, blobs, until
-from weft.availability.layer import Commitment, LayerHealth, commit_to, read_blob
+from weft.ledger.availability.layer import Commitment, LayerHealth, commit_to, read_blob
 from weft.model.availability import LayerStanding, Role, Thresholds
 from weft.model.errors import (
     BlobDamaged,

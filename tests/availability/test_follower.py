@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from tests.availability.lab import Lab, live
-from weft.availability.follower import Follower
+from weft.ledger.availability.follower import Follower
 from weft.model.availability import ReconcilePolicy, Role
 from weft.model.errors import LayerUnknown
 

@@ -8,15 +8,15 @@ import pytest
 
 from harness.core import CoreHarness, append_all, register_node
 from tests.availability.stages import CelestiaStage
-from weft.availability.layer import Cursor, commit_to, without_archive
-from weft.availability.notes import Notes
-from weft.availability.snapshots import SNAPSHOT_AGE_MS, LayerSnapshots
-from weft.journal import MemoryJournal
-from weft.journal.envelope import Kind, wrap
+from weft.ledger.availability.layer import Cursor, commit_to, without_archive
+from weft.ledger.availability.notes import Notes
+from weft.ledger.availability.snapshots import SNAPSHOT_AGE_MS, LayerSnapshots
+from weft.ledger.journal import MemoryJournal
+from weft.ledger.journal.envelope import Kind, wrap
 from weft.model.batch import SealedBatch
 from weft.model.errors import BlobMissing
 from weft.model.ids import Position
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.closing import closing
 
 KEY = SigningKey.from_secret(b"the cluster of these tests", Domain.PUBLISHER)

@@ -9,16 +9,16 @@ import httpx
 import pytest
 
 from tests.availability.stages import LocalServer, SystemClock, SystemRandom
-from weft.availability.circuit_breaker import CircuitBreaker
-from weft.availability.layer import Cursor, LayerHealth
-from weft.availability.layers import EmergencyLayer, HttpxHttp, MemoryLayer, RetryingLayer
-from weft.availability.watched_layer import WatchedLayer
+from weft.api.server.asgi import Receive, Scope, Send
+from weft.ledger.availability.circuit_breaker import CircuitBreaker
+from weft.ledger.availability.layer import Cursor, LayerHealth
+from weft.ledger.availability.layers import EmergencyLayer, HttpxHttp, MemoryLayer, RetryingLayer
+from weft.ledger.availability.watched_layer import WatchedLayer
 from weft.model.availability import Role
 from weft.model.errors import BlobDamaged, Disconnected, LayerFailed, LayerRefused, LayerUnknown, TimedOut, Unreachable
 from weft.runtime.closing import closing
 from weft.runtime.interfaces import Answer
-from weft.serve.asgi import Receive, Scope, Send
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 from weft.testing.faults import Fault
 
 BLOB = b"a batch"

@@ -11,10 +11,10 @@ import pytest
 
 from harness.core import CoreHarness, append_all, register_node
 from harness.fakes import SECRET, CountingRandom, FakeClock
-from weft.availability.catalogue import Catalogue
-from weft.availability.layer import Cursor, Kept, Scan
-from weft.availability.layers import MemoryLayer
-from weft.availability.log_assembly import (
+from weft.ledger.availability.catalogue import Catalogue
+from weft.ledger.availability.layer import Cursor, Kept, Scan
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.log_assembly import (
     JournalTarget,
     Progress,
     Target,
@@ -22,16 +22,16 @@ from weft.availability.log_assembly import (
     rebuild_from_journal,
     rebuild_from_layers,
 )
-from weft.core.snapshot import describe, snapshot_bytes
-from weft.core.state import state_digest
-from weft.journal import MemoryJournal
-from weft.journal.envelope import Kind, wrap
-from weft.journal.snapshot_store import seal_snapshot
+from weft.ledger.core.snapshot import describe, snapshot_bytes
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal import MemoryJournal
+from weft.ledger.journal.envelope import Kind, wrap
+from weft.ledger.journal.snapshot_store import seal_snapshot
 from weft.model.batch import SealedBatch
 from weft.model.commands import OpenTerm
 from weft.model.errors import BlobPruned, JournalDamaged, JournalTrimmed
 from weft.model.ids import Position
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
 OTHER = SigningKey.from_secret(b"another cluster's", Domain.PUBLISHER)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from weft.availability.notes import FILE_NAME, Notes
+from weft.ledger.availability.notes import FILE_NAME, Notes
 from weft.model.errors import PendingFailed
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.availability.lab import MANUAL, POLICY, Lab, blobs, until
 from weft.api.ledger import CONSISTENCY_MS_MAX
-from weft.availability.layer import commit_to
+from weft.ledger.availability.layer import commit_to
 from weft.model.availability import LayerStanding, ReconcilePolicy, Role
 from weft.model.errors import (
     PrimaryUnhealthy,

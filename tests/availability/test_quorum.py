@@ -12,14 +12,14 @@ import pytest
 
 from tests.availability.stages import CLUSTER, QuorumStage, SystemClock, check_health, run_on_stage, scan_all
 from weft.api.witness import BlobLine, BlobList
-from weft.availability.layer import HEIGHT_LEAP_MAX, Commitment, Cursor, LayerHealth, commit_to
-from weft.availability.layers import EmergencyLayer, HttpxHttp, QuorumLayer, ValidatorAddress
-from weft.availability.layers.merged_listing import Stretch, merge
-from weft.availability.layers.quorum import highest_of, threshold_of
-from weft.availability.layers_from_settings import check_layers
+from weft.ledger.availability.layer import HEIGHT_LEAP_MAX, Commitment, Cursor, LayerHealth, commit_to
+from weft.ledger.availability.layers import EmergencyLayer, HttpxHttp, QuorumLayer, ValidatorAddress
+from weft.ledger.availability.layers.merged_listing import Stretch, merge
+from weft.ledger.availability.layers.quorum import highest_of, threshold_of
+from weft.ledger.availability.layers_from_settings import check_layers
 from weft.model.availability import Role
 from weft.model.errors import BlobMissing, LayerFailed, LayerRefused, LayerUnknown, Misconfigured
-from weft.receipts import Domain, PublicKey, SigningKey, validator_statement
+from weft.model.signing_keys import Domain, PublicKey, SigningKey, validator_statement
 from weft.runtime.interfaces import Answer
 
 DEADLINE_S = 20.0

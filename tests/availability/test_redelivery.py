@@ -10,10 +10,10 @@ import pytest
 
 from harness.core import CoreHarness, register_node, replay
 from tests.availability.stages import PUBLISHER, STAGES, open_stage
-from weft.availability.log_assembly import Target, rebuild_from_layers
-from weft.core.replay import follow
-from weft.core.state import state_digest
-from weft.journal.envelope import Kind, wrap
+from weft.ledger.availability.log_assembly import Target, rebuild_from_layers
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal.envelope import Kind, wrap
 from weft.model.batch import SealedBatch
 from weft.model.commands import RemoveNode
 from weft.model.errors import JournalDamaged

@@ -14,23 +14,23 @@ from tests.api_client import running_coordinator
 from tests.availability.lab import list_as_earlier_version
 from tests.availability.test_log_assembly import CORE, HALF, KEY, LOG, blobs_of, forked, make_core
 from tests.coordinator.test_recovering import Server
-from weft.availability.layers import MemoryLayer
-from weft.availability.log_assembly import JournalTarget
 from weft.config import read_coordinator_settings
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
 from weft.coordinator.recovery.rebuild import Restored, restore_from_journal, restore_from_layers
-from weft.core.snapshot import describe
-from weft.core.state import state_digest
-from weft.journal import open_journal, open_shared_journal
-from weft.journal.snapshot_store import SnapshotFolder, seal_snapshot
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.log_assembly import JournalTarget
+from weft.ledger.core.snapshot import describe
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal import open_journal, open_shared_journal
+from weft.ledger.journal.snapshot_store import SnapshotFolder, seal_snapshot
 from weft.model.availability import Role
 from weft.model.batch import SealedBatch
 from weft.model.errors import JournalDamaged, JournalFailed
 from weft.model.ids import Position
 from weft.model.journal_address import JournalPlace
 from weft.runtime.closing import closing
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 _names = iter(f"restored{number}" for number in range(1_000))
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.vectors.share_commitments import FILE, commitment, content
-from weft.availability.layers.celestia.commitment import share_commitment, shares_of, tree_widths
+from weft.ledger.availability.layers.celestia.commitment import share_commitment, shares_of, tree_widths
 from weft.model.celestia_namespace import Namespace, parse_namespace
 
 VECTORS = json.loads(FILE.read_text())

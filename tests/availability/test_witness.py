@@ -11,13 +11,13 @@ from typing import Any
 import httpx
 import pytest
 
-from weft.availability.server.blob_log import BlobLog
-from weft.availability.server.blob_store import BlobStore
-from weft.availability.server.service import Witness
+from weft.api.server import Gate
+from weft.ledger.availability.server.blob_log import BlobLog
+from weft.ledger.availability.server.blob_store import BlobStore
+from weft.ledger.availability.server.service import Witness
 from weft.model.digest_encoding import sha3_hex
-from weft.receipts import Domain, PublicKey, SigningKey, validator_statement, verify
-from weft.serve import Gate
-from weft.telemetry import Log
+from weft.model.signing_keys import Domain, PublicKey, SigningKey, validator_statement, verify
+from weft.runtime.telemetry import Log
 
 KEY = SigningKey(b"\x01" * 32, Domain.VALIDATOR)
 CLUSTER = SigningKey.from_secret(b"cluster", Domain.PUBLISHER).public

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import msgspec
 
-from weft.availability.layer import Layer, read_through
-from weft.core.replay import follow
-from weft.core.state import State, state_digest
-from weft.journal.envelope import Kind, unwrap
+from weft.ledger.availability.layer import Layer, read_through
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import State, state_digest
+from weft.ledger.journal.envelope import Kind, unwrap
 from weft.model.batch import SealedBatch, unseal
 from weft.model.ids import NodeId, Position
-from weft.receipts import PublicKey
+from weft.model.signing_keys import PublicKey
 
 
 class Asked(msgspec.Struct, kw_only=True):

@@ -19,13 +19,13 @@ from typing import Any, Final
 from tests.chaos.history import History, batches_of, by_position
 from tests.chaos.ledger_cluster import LedgerCluster
 from tests.chaos.workload import Workload
-from weft.availability.layers_from_settings import open_layers
 from weft.config import read_coordinator_settings, read_layer_settings
 from weft.coordinator.writer.writer import REPLAY_BATCHES_MAX
-from weft.journal import open_shared_journal
+from weft.ledger.availability.layers_from_settings import open_layers
+from weft.ledger.journal import open_shared_journal
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.availability import Role
 from weft.model.ids import Position
-from weft.receipts.publisher_key import PublisherKey
 from weft.runtime.system_clock import SystemClock, SystemRandom
 
 _CLIENTS: Final = 4

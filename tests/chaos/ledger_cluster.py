@@ -72,7 +72,7 @@ class LedgerCluster:
 
     def _start_layers(self) -> dict[str, str]:
         """Return the settings for them. The keys are created here, so they are known in advance."""
-        key, witness = secrets.token_hex(32), "weft.availability.server"
+        key, witness = secrets.token_hex(32), "weft.ledger.availability.server"
         validators = [
             self._start("validator", witness, "validator", "--name", f"validator-{number}", "--data")
             for number in range(VALIDATORS)

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock, patch
 
-from weft.cli.run import program
-from weft.cli.run.sizes import Sizes
-from weft.cli.run.supervisor import Supervisor
+from weft.jobs import program
+from weft.jobs.sizes import Sizes
+from weft.jobs.supervision.supervisor import Supervisor
 
 MIB = 1 << 20
 
@@ -62,8 +62,8 @@ def serve_job(_listener: int, descriptor: int, *_: object) -> None:
 if __name__ == "__main__":
     sizes = Sizes(local_bytes=64 * MIB, remote_bytes=64 * MIB, replicas=1)
     with (
-        patch("weft.cli.run.supervision.pager_channel.serve_job", serve_job),
-        patch("weft.cli.run.supervision.places.RemotePlace", fake_place),
+        patch("weft.jobs.supervision.pager_channel.serve_job", serve_job),
+        patch("weft.jobs.supervision.places.RemotePlace", fake_place),
         Supervisor(Mock(outage_timeout_s=0.0), "run/test", sys.argv[2:], sizes, is_verbose=True) as supervisor,
     ):
         status = program.run(sys.argv[2:], lambda: None, supervisor.start).status

@@ -87,7 +87,7 @@ def test_doctor_prints_json() -> None:
 
 
 def test_missing_userfaultfd_blocks_with_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.cli.paging_obstacles.has_seccomp_filter", lambda: False)
+    monkeypatch.setattr("weft.runtime.paging_obstacles.has_seccomp_filter", lambda: False)
     [finding] = check_userfaultfd({"userfaultfd": False, "userfaultfd_error": "Operation not permitted"})
 
     assert finding.blocks

@@ -13,8 +13,8 @@ from weft.cli.doctor import command as doctor
 from weft.cli.doctor.finding import ok
 from weft.cli.doctor.programs import check_guests
 from weft.cli.doctor.userfaultfd import check_userfaultfd
-from weft.cli.paging_obstacles import DEVICE, find_userfaultfd_obstacle
 from weft.runtime import privileges
+from weft.runtime.paging_obstacles import DEVICE, find_userfaultfd_obstacle
 
 BLOCKED = {"userfaultfd": False, "userfaultfd_error": "Operation not permitted (os error 1)", "signal_paging_error": ""}
 DOCKERS_CAPABILITIES = 0xA80425FB

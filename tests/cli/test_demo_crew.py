@@ -4,7 +4,7 @@ import pytest
 
 from harness.waiting import DEADLINE_S
 from weft.cli.demo.crew import Crew
-from weft.cli.failure import CommandFailed
+from weft.runtime.command_failed import CommandFailed
 
 
 def test_timed_out_wait_shows_the_last_output() -> None:

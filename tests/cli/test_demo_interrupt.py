@@ -9,7 +9,7 @@ import time
 import pytest
 
 from weft.cli.demo.interrupt import handle_interrupts
-from weft.cli.failure import CommandFailed
+from weft.runtime.command_failed import CommandFailed
 
 DEADLINE_S = 20.0
 

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from weft.cli.demo.ports import BLOCK_PORTS, PortBlock
-from weft.cli.failure import CommandFailed
+from weft.runtime.command_failed import CommandFailed
 
 # Another range for each process that runs these tests, below the ports of outgoing connections.
 LOWEST = 1_025 + os.getpid() % 600 * 30

@@ -2,8 +2,9 @@
 
 import pytest
 
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 
 
 @pytest.mark.parametrize(("variable", "value"), [("WEFT_JOURNAL", "none"), ("DA_RPC_URL", "none")])

@@ -8,7 +8,7 @@ import pytest
 from weft.cli.__main__ import weft
 from weft.cli.doctor.command import conclusion
 from weft.cli.doctor.finding import missing, ok
-from weft.cli.up.own_scope import in_own_scope
+from weft.machine.own_scope import in_own_scope
 
 APPS = "0::/user.slice/user-1000.slice/user@1000.service/app.slice"
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from harness.waiting import DEADLINE_S
-from weft.cli.failure import CommandFailed
-from weft.cli.job.allocation import Component, expand_hosts, read_components
-from weft.cli.job.lender_step import step_command, step_environment
+from weft.jobs.slurm.allocation import Component, expand_hosts, read_components
+from weft.jobs.slurm.lender_step import step_command, step_environment
+from weft.runtime.command_failed import CommandFailed
 
 JOB = {"SLURM_JOB_ID": "7", "SLURM_JOB_NUM_NODES": "3", "SLURM_JOB_NODELIST": "n[1-3]", "PATH": "/nowhere"}
 # `env_vars` in src/srun/opt.c of Slurm 26.05, and the variables that srun reads elsewhere
@@ -26,7 +26,7 @@ SHAPING = """
 OF_SITE = "CONF CONF_SERVER JOB_ID JOB_NODELIST HET_SIZE JOB_ID_HET_GROUP_1 CLUSTERS NETWORK TASK_PROLOG SPANK_X"
 START_COORDINATOR = """
 import contextlib, os
-from weft.cli.job.command import _private_environment, _start_coordinator
+from weft.jobs.slurm.cluster import _private_environment, _start_coordinator
 with contextlib.ExitStack() as services:
     _start_coordinator(services, _private_environment(os.environ) | {"WEFT_SECRET": "7b" * 32})
 """

@@ -15,11 +15,11 @@ import pytest
 
 import weft
 from weft import config
-from weft.cli.demo.cluster import OWN_SETTINGS
-from weft.cli.failure import CommandFailed
-from weft.cli.up import joining
-from weft.cli.up.messages import invitation_lines
+from weft.cli.up_messages import invitation_lines
+from weft.config.cluster_variables import OWN_SETTINGS
 from weft.coordinator.tls_context import server_context
+from weft.machine import joining
+from weft.runtime.command_failed import CommandFailed
 
 
 @pytest.fixture(autouse=True)

@@ -13,8 +13,8 @@ from click.testing import CliRunner, Result
 from harness.fakes import FakeClock
 from tests.api_client import running_coordinator
 from tests.availability.lab import ALL, Chance
-from weft.availability.layers import MemoryLayer
 from weft.cli.__main__ import weft
+from weft.ledger.availability.layers import MemoryLayer
 from weft.model.availability import AvailabilityPolicy, Role
 from weft.testing.faults import Fault
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from weft.cli.run import preload_library, unservable_programs
+from weft.jobs import preload_library, unservable_programs
 
 INTERPRETER, NOTES = 3, 4
 GO = struct.pack("<3I", 4, 4, 4) + b"Go\0\0" + b"1234"

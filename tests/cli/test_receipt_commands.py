@@ -8,9 +8,9 @@ from click.testing import CliRunner, Result
 
 from tests.test_receipt_files import FIRST_KEY, PEER_KEY, committee_of, receipts_of
 from weft.cli.__main__ import weft
+from weft.ledger.receipts.optimistic import issue_optimistic
 from weft.model.receipt import Claim
 from weft.model.receipt_file import SignedReceipt
-from weft.receipts.optimistic import issue_optimistic
 
 
 def call(*arguments: object) -> Result:

@@ -2,12 +2,12 @@
 
 import pytest
 
-from weft.cli.run.sizes import Sizes
-from weft.cli.run.supervision.budget import Overflow, plan_budget, with_hysteresis
-from weft.cli.run.supervision.budget_keeper import BudgetKeeper
-from weft.cli.run.supervision.pager_channel import count_shards
-from weft.cli.run.supervision.use import ConnectedProcess, Use
 from weft.dataplane import MachineMemory
+from weft.jobs.sizes import Sizes
+from weft.jobs.supervision.budget import Overflow, plan_budget, with_hysteresis
+from weft.jobs.supervision.budget_keeper import BudgetKeeper
+from weft.jobs.supervision.pager_channel import count_shards
+from weft.jobs.supervision.use import ConnectedProcess, Use
 
 MIB = 1 << 20
 
@@ -42,7 +42,7 @@ def test_small_changes_are_ignored(current: int, planned: int, result: int) -> N
 @pytest.mark.parametrize(("may_grow", "expected"), [(True, [[], [952], [], [800]]), (False, [[], [], [], []])])
 def test_lone_process_that_thrashes_gets_the_rest_of_its_cgroup(monkeypatch, may_grow, expected):
     memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=200 * MIB)
-    monkeypatch.setattr("weft.cli.run.supervision.budget_keeper.measure_memory", lambda: memory)
+    monkeypatch.setattr("weft.jobs.supervision.budget_keeper.measure_memory", lambda: memory)
     sent = []
     sizes = Sizes(local_bytes=800 * MIB, remote_bytes=0, replicas=1, may_grow=may_grow)
     keeper = BudgetKeeper(sizes, Use, lambda _, it: sent[-1].append(it["size_bytes"] // MIB))
@@ -56,7 +56,7 @@ def test_lone_process_that_thrashes_gets_the_rest_of_its_cgroup(monkeypatch, may
 @pytest.mark.parametrize(("available", "expected"), [(900, [850, 950, 1150, 900, 800]), (128, [850, 880, 800])])
 def test_job_without_remote_memory_gets_room_as_its_pages_return(monkeypatch, available, expected):
     memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=available * MIB)
-    monkeypatch.setattr("weft.cli.run.supervision.budget_keeper.measure_memory", lambda: memory)
+    monkeypatch.setattr("weft.jobs.supervision.budget_keeper.measure_memory", lambda: memory)
     sent = []
     sizes = Sizes(local_bytes=800 * MIB, remote_bytes=0, replicas=1)
     keeper = BudgetKeeper(sizes, Use, lambda _, it: sent.append(it["size_bytes"] // MIB))

@@ -6,13 +6,13 @@ import time
 
 import pytest
 
-from weft.cli.run.heap_limits import HeapLimits
-from weft.cli.run.job_peak import JobPeak
-from weft.cli.run.oom_kills import OomWatch
-from weft.cli.run.process_memory import ProcessUse, Snapshot
-from weft.cli.run.supervision.sampler import paced
-from weft.cli.run.supervision.unpaged_warning import UnpagedWarning
-from weft.cli.run.supervision.use import Use
+from weft.jobs.diagnostics.heap_limits import HeapLimits
+from weft.jobs.diagnostics.job_peak import JobPeak
+from weft.jobs.diagnostics.oom_kills import OomWatch
+from weft.jobs.process_memory import ProcessUse, Snapshot
+from weft.jobs.supervision.sampler import paced
+from weft.jobs.supervision.unpaged_warning import UnpagedWarning
+from weft.jobs.supervision.use import Use
 from weft.model.constants import MIB
 
 GONE = 1 << 30

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft.cli.run.heap_limits import dask_overrides, find_runtime
+from weft.jobs.diagnostics.heap_limits import dask_overrides, find_runtime
 
 
 @pytest.mark.parametrize(

@@ -4,12 +4,12 @@ from collections.abc import Mapping
 
 import pytest
 
-from weft.cli.failure import CommandFailed
-from weft.cli.job.allocation import Component
-from weft.cli.job.description import JobDescription, read_job
-from weft.cli.job.tasks import Tasks, read_tasks
-from weft.cli.run.job_sizes import JobSizes
 from weft.dataplane import MachineMemory
+from weft.jobs.job_sizes import JobSizes
+from weft.jobs.slurm.allocation import Component
+from weft.jobs.slurm.description import JobDescription, read_job
+from weft.jobs.slurm.tasks import Tasks, read_tasks
+from weft.runtime.command_failed import CommandFailed
 
 GIB = 1 << 30
 URL = "http://10.0.0.1:4000"
@@ -19,7 +19,7 @@ CGROUP = MachineMemory(total_bytes=64 * GIB, available_bytes=63 * GIB)
 
 @pytest.fixture(autouse=True)
 def large_machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.cli.run.sizes.measure_memory", lambda: CGROUP)
+    monkeypatch.setattr("weft.jobs.sizes.measure_memory", lambda: CGROUP)
 
 
 def job_of(node_count: int) -> JobDescription:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-RUN = "import sys; from weft.cli.run.program import run; run(sys.argv[1:], lambda: None).exit()"
+RUN = "import sys; from weft.jobs.program import run; run(sys.argv[1:], lambda: None).exit()"
 
 
 @pytest.mark.parametrize(

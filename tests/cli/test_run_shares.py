@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from weft.cli.run.claim_board import Claim, ClaimBoard
-from weft.cli.run.limiting_cgroups import find_limiting_cgroups
-from weft.cli.run.sizes import Sizes
-from weft.cli.run.supervision import sharing
-from weft.cli.run.supervision.shares import is_release_due, plan_limit, plan_shares
+from weft.jobs.claim_board import Claim, ClaimBoard
+from weft.jobs.limiting_cgroups import find_limiting_cgroups
+from weft.jobs.sizes import Sizes
+from weft.jobs.supervision import sharing
+from weft.jobs.supervision.shares import is_release_due, plan_limit, plan_shares
 
 MIB = 1 << 20
 

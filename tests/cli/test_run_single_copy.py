@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft.cli.run.single_copy import single_copy_overrides
+from weft.jobs.single_copy import single_copy_overrides
 
 
 def test_every_library_is_switched_off_by_default() -> None:

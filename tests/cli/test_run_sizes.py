@@ -5,10 +5,10 @@ from typing import cast
 
 import pytest
 
-from weft.cli.failure import CommandFailed
-from weft.cli.run.sizes import plan_local, plan_sizes
 from weft.client import Cluster
 from weft.dataplane import MachineMemory
+from weft.jobs.sizes import plan_local, plan_sizes
+from weft.runtime.command_failed import CommandFailed
 
 MIB = 1 << 20
 
@@ -36,5 +36,5 @@ def test_default_is_nearly_all_of_a_cgroup_and_half_of_a_machine(
     monkeypatch: pytest.MonkeyPatch, total_mib: int, local_mib: int
 ) -> None:
     memory = MachineMemory(total_bytes=total_mib * MIB, available_bytes=614 * MIB)
-    monkeypatch.setattr("weft.cli.run.sizes.measure_memory", lambda: memory)
+    monkeypatch.setattr("weft.jobs.sizes.measure_memory", lambda: memory)
     assert plan_local(None) == local_mib * MIB

@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from weft.api.secret import Holder, KeyringReport, SecretStatus
-from weft.cli.failure import CommandFailed
-from weft.cli.secret.recipients import choose, remaining, remaining_steps, warnings
+from weft.machine.rotation.recipients import choose, remaining, remaining_steps, warnings
 from weft.model.access import Recipient, Rotation, fingerprint
+from weft.runtime.command_failed import CommandFailed
 
 OWN, BOB, EVE = "a" * 64, "b" * 64, "e" * 64
 

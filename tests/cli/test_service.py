@@ -7,12 +7,12 @@ import pytest
 from click.testing import CliRunner, Result
 
 from weft import config
-from weft.cli import service
 from weft.cli.__main__ import weft
 from weft.cli.chain import found
-from weft.cli.service import SETTINGS_FILE, UNIT
-from weft.cometbft.program import find_program
-from weft.keys.machine_key import open_machine_key
+from weft.config.machine_key import open_machine_key
+from weft.ledger.cometbft.program import find_program
+from weft.machine import service
+from weft.machine.service import SETTINGS_FILE, UNIT
 
 
 @pytest.fixture

@@ -1,6 +1,6 @@
 """When `weft run` says that a program is stalled on memory, and what it advises."""
 
-from weft.cli.run.stalls import WINDOW_S, Stalls, describe_stalls
+from weft.jobs.diagnostics.stalls import WINDOW_S, Stalls, describe_stalls
 
 MIB = 1 << 20
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from weft.cli.run import swap_area
+from weft.jobs.swap import swap_area
 
 UNKNOWN_REQUEST = 0x4C7F
 

@@ -21,10 +21,10 @@ from weft.api.overview import (
 )
 from weft.api.receipts import CommitteeInfo, CommitteeMemberInfo
 from weft.api.regions import RegionList
-from weft.cli.run.job_use import command_line
 from weft.cli.state_words import given_back
 from weft.cli.status import Status, _node_table
 from weft.cli.top import draw
+from weft.jobs.supervision.job_use import command_line
 
 GIB = 1 << 30
 

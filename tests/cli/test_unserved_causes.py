@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from weft.cli.run.unservable_programs import LIBRARY
-from weft.cli.run.unserved_causes import find_cause
+from weft.jobs.diagnostics.unserved_causes import find_cause
+from weft.jobs.unservable_programs import LIBRARY
 
 
 def mapping(name: str, kib: int, locked_kib: int = 0) -> str:

@@ -18,13 +18,13 @@ from click.testing import CliRunner, Result
 
 from weft import config
 from weft.cli.__main__ import weft
-from weft.cli.failure import CommandFailed
-from weft.cli.up import background, earlier_cluster, joining, leaving, lock
-from weft.cli.up.command import start_in_background
-from weft.cli.up.lock import LOCK_FILE, RunningLock, running_node, running_pid
-from weft.cli.up.messages import describe
+from weft.cli.up_messages import describe
 from weft.client import NodeMemoryInfo
+from weft.machine import background, earlier_cluster, joining, leaving, lock
+from weft.machine.lock import LOCK_FILE, RunningLock, running_node, running_pid
+from weft.machine.starting import start_in_background
 from weft.model.errors import Misconfigured
+from weft.runtime.command_failed import CommandFailed
 
 _F_OFD_SETLK = 37
 """fcntl(2), for `struct flock`."""
@@ -54,7 +54,7 @@ def signals(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
 def holder(tmp_path: Path) -> Iterator[int]:
     """Run another process that holds the lock, and return its number."""
     program = (
-        "import sys; from pathlib import Path; from weft.cli.up.lock import RunningLock\n"
+        "import sys; from pathlib import Path; from weft.machine.lock import RunningLock\n"
         "lock = RunningLock(Path(sys.argv[1])); print('locked', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(
@@ -122,7 +122,7 @@ def test_piped_invitation_is_read_without_a_prompt() -> None:
 
 def test_background_start_gives_no_resource_warning(tmp_path: Path, monkeypatch, recwarn) -> None:
     # The stand-in is still running when `Popen` is dropped.
-    monkeypatch.setattr("weft.cli.up.command.in_own_scope", lambda: ["sh", "-c", "sleep 0.5"])
+    monkeypatch.setattr("weft.machine.starting.in_own_scope", lambda: ["sh", "-c", "sleep 0.5"])
     with pytest.raises(CommandFailed, match="exited during startup"):
         start_in_background(tmp_path)
     assert [str(warning.message) for warning in recwarn] == []
@@ -206,7 +206,7 @@ def test_node_keeps_name_while_it_runs(tmp_path: Path, monkeypatch: pytest.Monke
     settings = config.MachineSettings()
     monkeypatch.setenv("POOL_MANAGERD_NODE_ID", "ada")
     program = (
-        "import sys; from pathlib import Path; from weft.cli.up.lock import RunningLock\n"
+        "import sys; from pathlib import Path; from weft.machine.lock import RunningLock\n"
         "lock = RunningLock(Path(sys.argv[1]), 'ada'); print('locked', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from weft.cli.up.background import LOG_FILE, RunningLog
+from weft.machine.background import LOG_FILE, RunningLog
 
 
 def test_log_continues_in_new_file_after_rotation(tmp_path: Path) -> None:

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from weft.cli.failure import CommandFailed
-from weft.cli.up.supervisor import Part, Supervisor
+from weft.machine.supervisor import Part, Supervisor
+from weft.runtime.command_failed import CommandFailed
 
 
 async def test_previous_coordinator_returns_when_its_successor_exits(tmp_path, monkeypatch):

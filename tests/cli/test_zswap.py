@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from weft.cli.run.zswap import zswap_limit_bytes
+from weft.jobs.swap.zswap import zswap_limit_bytes
 
 
 @pytest.mark.parametrize(

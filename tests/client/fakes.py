@@ -5,8 +5,8 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from weft.coordinator_client.flow import Flow, run
-from weft.coordinator_client.interfaces import Request, Response
+from weft.api.client.flow import Flow, run
+from weft.api.client.interfaces import Request, Response
 from weft.model.errors import WeftError
 
 Answer = Response | WeftError | Callable[[Request], Response]

@@ -4,7 +4,7 @@ import ctypes
 import time
 from typing import Any
 
-from weft.client.uccl import Endpoint
+from weft.client.transfers.uccl import Endpoint
 
 
 class Buffer:

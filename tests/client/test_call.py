@@ -6,12 +6,12 @@ import pytest
 
 from tests.client.fakes import FakeClock, ScriptedHttp, answer, perform, refusal, region_body
 from weft import __version__
+from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.flow import run
+from weft.api.client.interfaces import Response
 from weft.api.errors import NO_SUCH_FIELD, Family, envelope
 from weft.api.route import LONG_REQUEST_MS_MAX
 from weft.client import Client
-from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.flow import run
-from weft.coordinator_client.interfaces import Response
 from weft.model.errors import (
     CapacityExceeded,
     ClusterNotFound,

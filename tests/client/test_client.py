@@ -15,13 +15,13 @@ import pytest
 import weft
 from tests.api_client import running_coordinator
 from tests.client.fakes import FakeClock, ScriptedHttp, answer
+from weft.api.client.call import build_call
+from weft.api.client.event_stream import EventStream
+from weft.api.client.http import AsyncHttpxHttp
+from weft.api.client.interfaces import AsyncStreamed, Request, Streamed
+from weft.api.client.route_methods import with_route_methods
 from weft.api.routes import ROUTES
 from weft.client import AsyncClient, Client
-from weft.coordinator_client.call import build_call
-from weft.coordinator_client.event_stream import EventStream
-from weft.coordinator_client.http import AsyncHttpxHttp
-from weft.coordinator_client.interfaces import AsyncStreamed, Request, Streamed
-from weft.coordinator_client.route_methods import with_route_methods
 from weft.model.errors import (
     BadArgument,
     Disconnected,

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.client.fakes import FakeClock, ScriptedHttp, answer, perform, refusal, region_body
-from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.interfaces import Request, Response
+from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.interfaces import Request, Response
 from weft.model.errors import BadArgument, RegionNotFound, RegionNotReady, RegionSealed, TimedOut
 
 ABSENT = refusal("REGION_NOT_FOUND", "no region scratch", 404)

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from weft import config
-from weft.coordinator_client.encryption import CoordinatorEncryption
-from weft.coordinator_client.interfaces import Request
+from weft.api.client.encryption import CoordinatorEncryption
+from weft.api.client.interfaces import Request
 from weft.dataplane.encryption import require_encryption, requires_encryption
 from weft.model.grant import http_token
 from weft.model.keyring import Keyring

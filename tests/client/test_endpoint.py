@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import weft
-from weft.client import uccl
+from weft.client.transfers import uccl
 from weft.dataplane import endpoint as dataplane
 from weft.model.errors import BadArgument, WrongCluster
 

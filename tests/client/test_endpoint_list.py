@@ -5,9 +5,9 @@ from typing import Any
 
 from msgspec import structs
 
+from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.endpoint_list import Directory
 from weft.api.endpoints import EndpointInfo, EndpointList
-from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.endpoint_list import Directory
 
 
 def endpoint_at(port: int) -> EndpointInfo:

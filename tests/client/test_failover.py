@@ -6,9 +6,9 @@ import httpx
 import pytest
 
 from weft import Client, config
-from weft.coordinator_client.encryption import PROBE
-from weft.coordinator_client.failover import Failover
-from weft.coordinator_client.http import SyncHttpxHttp
+from weft.api.client.encryption import PROBE
+from weft.api.client.failover import Failover
+from weft.api.client.http import SyncHttpxHttp
 from weft.model.errors import RegionNotFound, Unreachable, WeftError
 
 A, B, C = "http://a:1", "http://b:1", "http://c:1"

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from weft.client.guest.control_socket import ControlSocket, GuestRequest, ask_guest
-from weft.client.guest.memory import passing_bytes
-from weft.client.guest.memory_file import MemoryFile
-from weft.client.guest.qemu_arguments import memory_bytes
+from weft.frontends.guest.control_socket import ControlSocket, GuestRequest, ask_guest
+from weft.frontends.guest.memory import passing_bytes
+from weft.frontends.guest.memory_file import MemoryFile
+from weft.frontends.guest.qemu_arguments import memory_bytes
 from weft.model.errors import BadArgument, Unreachable
 from weft.runtime.memfd import create_memfd
 

@@ -15,9 +15,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from weft.coordinator_client import http as http_module
-from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
-from weft.coordinator_client.interfaces import Request
+from weft.api.client import http as http_module
+from weft.api.client.http import AsyncHttpxHttp, SyncHttpxHttp
+from weft.api.client.interfaces import Request
 from weft.model.errors import Disconnected, Unreachable, WeftError
 from weft.runtime.closing import closing
 from weft.runtime.http import HttpxHttp

@@ -2,7 +2,7 @@
 
 import threading
 
-from weft.client.periodic import PeriodicTasks
+from weft.runtime.periodic import PeriodicTasks
 
 
 def test_task_repeats_until_it_returns_none() -> None:

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 
 from tests.client.fakes import region_body
+from weft.api.client.coordinator_api import CoordinatorApi
 from weft.api.regions import FaultsBody, FaultsTaken, RegionInfo
 from weft.client.regions.region_layout import LayoutFollower
-from weft.coordinator_client.coordinator_api import CoordinatorApi
 
 DEADLINE_S = 10
 

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from weft import config
-from weft.coordinator_client.remembered_url import RememberedUrlHttp
+from weft.api.client.remembered_url import RememberedUrlHttp
 from weft.model.errors import Unreachable
 
 OLD, NEW = "http://old:8080", "http://new:8080"

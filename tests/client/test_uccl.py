@@ -11,7 +11,7 @@ import pytest
 from tests.client.pairs import Buffer, Pair, item_of
 from weft._native import Advert, wire_vectors
 from weft.client.transfers import uccl_item
-from weft.client.uccl import ITEM_BYTES, Endpoint, parse_metadata, update_item
+from weft.client.transfers.uccl import ITEM_BYTES, Endpoint, parse_metadata, update_item
 from weft.model.errors import BadArgument
 
 

@@ -10,8 +10,8 @@ import weakref
 import pytest
 
 from tests.client.pairs import Buffer, Pair, item_of
-from weft.client import uccl
-from weft.client.uccl import Endpoint, FloatType, XferDesc, get_oob_ip, update_item
+from weft.client.transfers import uccl
+from weft.client.transfers.uccl import Endpoint, FloatType, XferDesc, get_oob_ip, update_item
 from weft.model.errors import BadArgument, NotSupported
 
 # The methods that programs written for uccl call, with their keywords. Only `tag` is an addition.
@@ -239,6 +239,6 @@ def test_tensor_lives_until_its_transfer_ends(pair: Pair) -> None:
 
 def test_endpoint_needs_no_gpu() -> None:
     """Programs name their GPU in the first argument, also on machines without NVIDIA's driver."""
-    program = "from weft.client.uccl import Endpoint; Endpoint(0).get_metadata()"
+    program = "from weft.client.transfers.uccl import Endpoint; Endpoint(0).get_metadata()"
     environment = {**os.environ, "WEFT_CUDA_LIBRARY": "/nowhere/libcuda.so"}
     subprocess.run([sys.executable, "-c", program], env=environment, check=True)

@@ -9,10 +9,10 @@ import pytest
 
 from tests.api_client import running_coordinator
 from tests.client.fakes import FakeClock, ScriptedHttp, answer, refusal
+from weft.api.client.http import AsyncHttpxHttp, SyncHttpxHttp
+from weft.api.client.interfaces import Response
 from weft.client import AsyncClient, Client
-from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
-from weft.coordinator_client.interfaces import Response
-from weft.journal import MemoryJournal
+from weft.ledger.journal import MemoryJournal
 from weft.model.errors import Disconnected, NotTheWriter, Unavailable, Unreachable
 
 WRITER = "http://10.0.0.2:8080"

@@ -31,8 +31,8 @@ from tests.api_client import ApiClient, FakeLender
 from weft.api.openapi import describe
 from weft.api.routes import ROUTES, Route
 from weft.coordinator.app import Coordinator, Limits
-from weft.journal import MemoryJournal
-from weft.telemetry import Log
+from weft.ledger.journal import MemoryJournal
+from weft.runtime.telemetry import Log
 
 SEED = 7
 # The number of valid and of invalid requests for each route. `make sim` runs the longer form.

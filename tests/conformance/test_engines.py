@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from harness.chain import engine_path
 from harness.ports import free_port
-from weft.cometbft.engine import CometEngine
-from weft.cometbft.home import write_home
-from weft.telemetry import Log
+from weft.ledger.cometbft.engine import CometEngine
+from weft.ledger.cometbft.home import write_home
+from weft.runtime.telemetry import Log
 from weft.testing.chain_machines import member_key, new_chain
 from weft.testing.fake_engine import FakeEngine, FakeNetwork
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from harness.core import CoreHarness, append_all, register_node
-from weft.journal import Journal, MemoryJournal, SqliteJournal, open_journal
-from weft.journal.sqlite import FILE_NAME
+from weft.ledger.journal import Journal, MemoryJournal, SqliteJournal, open_journal
+from weft.ledger.journal.sqlite import FILE_NAME
 from weft.model.batch import SealedBatch
 from weft.model.digest_encoding import log_digest
 from weft.model.errors import (
@@ -100,7 +100,7 @@ async def test_appended_batches_are_read_in_order(journal: Journal) -> None:
 
 
 async def test_sqlite_returns_a_long_log_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.journal.sqlite.JOURNAL_READ_BYTES_MAX", 1)
+    monkeypatch.setattr("weft.ledger.journal.sqlite.JOURNAL_READ_BYTES_MAX", 1)
     async with closing(SqliteJournal(tmp_path)) as journal:
         await append_all(journal, LOG)
         parts = [await journal.read(Position(after), 100) for after in range(len(LOG))]
@@ -298,7 +298,7 @@ async def test_second_process_is_refused(tmp_path: Path) -> None:
 
 def test_killed_process_leaves_no_lock(tmp_path: Path) -> None:
     program = (
-        "import os, pathlib, sys; from weft.journal import SqliteJournal; "
+        "import os, pathlib, sys; from weft.ledger.journal import SqliteJournal; "
         "SqliteJournal(pathlib.Path(sys.argv[1])); os.kill(os.getpid(), 9)"
     )
     subprocess.run(

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.availability.stages import STAGES, Stage, check_health, open_stage
-from weft.availability.layer import Commitment, Cursor, Kept, Layer, LayerHealth, commit_to
+from weft.ledger.availability.layer import Commitment, Cursor, Kept, Layer, LayerHealth, commit_to
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed, LayerRefused, LayerUnknown
 from weft.runtime.closing import closing
 

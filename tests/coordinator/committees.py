@@ -8,11 +8,11 @@ from typing import Any
 
 from weft.coordinator.committee.receipt_signing import Receipts
 from weft.coordinator.writer.writer import internal_cause
-from weft.core.receipt import claims_between, signed_claim
+from weft.ledger.core.receipt import claims_between, signed_claim
+from weft.ledger.receipts.verification import make_receipt, tree_of
 from weft.model.commands import RequestReceipt
 from weft.model.receipt import Claim, Committee, Statement, workload_id
 from weft.model.receipt_file import SignedReceipt
-from weft.receipts.verification import make_receipt, tree_of
 from weft.testing.coordinator_machine import Host
 from weft.testing.journal_server import JournalServer
 from weft.testing.loop import SimulatedLoop

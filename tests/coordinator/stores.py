@@ -3,7 +3,7 @@
 from typing import Any
 
 from tests.api_client import ApiClient, FakeLender
-from weft.core.silent_nodes import NODE_LOST_MS
+from weft.ledger.core.silent_nodes import NODE_LOST_MS
 
 ONE, OTHER = "1" * 64, "2" * 64
 FREE_BYTES = 1 << 40

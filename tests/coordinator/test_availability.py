@@ -8,8 +8,8 @@ from harness.core import register_node
 from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.availability.lab import INTERVAL_MS, POLICY, KeptJournal, Lab
 from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
-from weft.availability.layer import LayerHealth
-from weft.availability.shipping import Shipping
+from weft.ledger.availability.layer import LayerHealth
+from weft.ledger.availability.shipping import Shipping
 from weft.model.availability import Acknowledgement, LayerStanding
 from weft.model.batch import SealedBatch
 from weft.model.commands import DrainNode

@@ -9,9 +9,9 @@ from harness.core import CoreHarness, register_node
 from harness.fakes import FakeClock
 from tests.coordinator.test_recovering import KEY, Server, offline_ledger, settings_of, start, write_journal
 from weft.coordinator.recovery.choosing import ASIDE
-from weft.core.snapshot import describe
-from weft.journal import SqliteJournal
-from weft.journal.snapshot_store import seal_snapshot
+from weft.ledger.core.snapshot import describe
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.snapshot_store import seal_snapshot
 from weft.model.availability import Role
 from weft.model.batch import SealedBatch
 from weft.model.commands import OpenTerm

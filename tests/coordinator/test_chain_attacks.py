@@ -8,19 +8,19 @@ import pytest
 from msgspec.structs import replace
 
 from tests.coordinator.test_chain_fuzzing import commit_as_writer, get
+from weft.api.client.http import AsyncHttpxHttp
+from weft.api.rotation.messages import as_signed, sign
 from weft.api.secret import RotationOrder
-from weft.cometbft import abci
 from weft.coordinator.chain import application
 from weft.coordinator.chain.requests import Submitted
-from weft.coordinator_client.http import AsyncHttpxHttp
-from weft.core.access import access_of
-from weft.keys.messages import as_signed, sign
+from weft.ledger.cometbft import abci
+from weft.ledger.core.access import access_of
 from weft.model.access import Recipient, Rotation
 from weft.model.commands import AdvanceRotation
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import Disconnected
 from weft.model.keyring import Phase, secret_id
-from weft.receipts import SEED_BYTES, Domain, SigningKey
+from weft.model.signing_keys import SEED_BYTES, Domain, SigningKey
 from weft.testing import Cluster
 from weft.testing.chain_machines import member_key
 from weft.testing.coordinator_machine import SECRET

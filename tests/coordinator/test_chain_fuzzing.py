@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from tests.command_fuzzer import KINDS, CommandFuzzer
+from weft.api.client.interfaces import Request as HttpRequest
 from weft.api.routes import ROUTES
 from weft.coordinator.chain.requests import Request, Submitted, sign_request
-from weft.coordinator_client.interfaces import Request as HttpRequest
-from weft.core.snapshot import describe, parse_snapshot, restore, snapshot_bytes
-from weft.core.state import state_digest
+from weft.ledger.core.snapshot import describe, parse_snapshot, restore, snapshot_bytes
+from weft.ledger.core.state import state_digest
 from weft.model.batch import unseal
 from weft.testing import Cluster
 from weft.testing.chain_machines import member_key

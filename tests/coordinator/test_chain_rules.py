@@ -3,15 +3,15 @@
 import msgspec
 import pytest
 
+from weft.api.rotation.messages import as_signed, sign
 from weft.api.secret import RotationOrder
 from weft.coordinator.chain import blocks
 from weft.coordinator.chain.blocks import Head, decide_block, first_marks
 from weft.coordinator.chain.requests import Request, Submitted
 from weft.coordinator.writer.idempotency import RepeatWindow
-from weft.core.dispatch import APPLICATIONS
-from weft.core.replay import follow
-from weft.core.snapshot import parse_snapshot, restore
-from weft.keys.messages import as_signed, sign
+from weft.ledger.core.dispatch import APPLICATIONS
+from weft.ledger.core.replay import follow
+from weft.ledger.core.snapshot import parse_snapshot, restore
 from weft.model import commands
 from weft.model.access import Recipient, Rotation
 from weft.model.batch import unseal
@@ -19,7 +19,7 @@ from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import Internal, InvalidField, RotationRefused, Unavailable
 from weft.model.events import ObjectRegistered
 from weft.model.keyring import Phase
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.testing.chain_machines import member_key, new_chain
 
 FOUND = commands.FoundCluster(name="c", nodes=())

@@ -16,12 +16,12 @@ from weft.coordinator.committee.pacer import Pacer
 from weft.coordinator.committee.peers import CommitteePeers, PeerState
 from weft.coordinator.committee.vault import FileVault, MemoryVault
 from weft.coordinator.writer.writer import Writer
+from weft.ledger.receipts.verification import tree_of, verify_receipt
 from weft.model.commands import FormCommittee
 from weft.model.errors import BadMessage, BadShare, CommitteeFailed, Misconfigured, Unavailable, VoteRefused
 from weft.model.ids import Cause, ClusterId
 from weft.model.receipt import Claim, Committee, Statement, workload_id
-from weft.receipts import Domain, SigningKey
-from weft.receipts.verification import tree_of, verify_receipt
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.interfaces import Answer
 from weft.runtime.system_clock import SystemRandom
 from weft.testing.clock import EPOCH_MS

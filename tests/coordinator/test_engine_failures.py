@@ -4,9 +4,9 @@ import io
 
 import pytest
 
-from weft.cometbft import engine
+from weft.ledger.cometbft import engine
 from weft.model.errors import Failed
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 from weft.testing.chain_machines import new_chain
 
 

@@ -12,10 +12,10 @@ from tests.availability.lab import KEY
 from tests.availability.stages import NAMESPACE, CelestiaStage, open_stage
 from tests.coordinator.test_layer_identity import POLICY, coordinator_until_shipped, digest_of, layers_of
 from tests.coordinator.test_recovering import offline_ledger
-from weft.availability.log_comparison import LogComparison, later_branch
-from weft.core.state import state_digest
-from weft.journal import SqliteJournal
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.availability.log_comparison import LogComparison, later_branch
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.runtime.closing import closing
 
 
@@ -79,7 +79,7 @@ async def test_replaced_coordinator_stops(
     stage: CelestiaStage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_idle: bool
 ) -> None:
     if is_idle:
-        monkeypatch.setattr("weft.availability.fork_guard.IDLE_CHECK_MS", 20)
+        monkeypatch.setattr("weft.ledger.availability.fork_guard.IDLE_CHECK_MS", 20)
     async with coordinator_on(stage, tmp_path / "first") as first:
         await first.ok("POST", "/cluster", {"name": "c"})
         async with coordinator_on(stage, copy_journal(tmp_path / "first", tmp_path / "second")) as second:
@@ -93,7 +93,7 @@ async def test_replaced_coordinator_stops(
 async def test_replaced_coordinator_looks_at_the_chain_for_its_status(
     stage: CelestiaStage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("weft.availability.fork_guard.IDLE_CHECK_MS", 3_600_000)
+    monkeypatch.setattr("weft.ledger.availability.fork_guard.IDLE_CHECK_MS", 3_600_000)
     monkeypatch.setattr("weft.coordinator.handlers.ledger._HEALTH_WAIT_S", 60)
     async with coordinator_on(stage, tmp_path / "first") as first:
         await first.ok("POST", "/cluster", {"name": "c"})

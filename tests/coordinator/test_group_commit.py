@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from tests.api_client import node_body, running_coordinator
 from weft.coordinator.writer.group_commit import GroupCommit
-from weft.journal import MemoryJournal
+from weft.ledger.journal import MemoryJournal
 from weft.model.batch import SealedBatch
 from weft.model.ids import Position
 from weft.testing import SimulatedLoop

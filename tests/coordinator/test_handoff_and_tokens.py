@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from tests.api_client import ApiClient
+from weft.api.server import Gate
+from weft.api.server.auth import fingerprint
 from weft.config import Profile, check_tokens
 from weft.config.credentials import TOKEN_LENGTH_MIN
 from weft.coordinator.scheduling.local_engines import HandoffWatch
 from weft.coordinator.tokens import TokenFile
-from weft.engine_files import Handoff, HandoffDirectory, write_handoff
 from weft.model.errors import BadToken, MissingToken
-from weft.serve import Gate
-from weft.serve.auth import fingerprint
-from weft.telemetry import Log
+from weft.runtime.engines.handoff_files import Handoff, HandoffDirectory, write_handoff
+from weft.runtime.telemetry import Log
 
 
 async def test_handoff_file_binds_its_pool(client: ApiClient, tmp_path: Path) -> None:
@@ -167,7 +167,7 @@ def test_tokens_are_compared_in_constant_time(monkeypatch: pytest.MonkeyPatch, t
         compared.append((one, other))
         return hmac.compare_digest(one, other)
 
-    monkeypatch.setattr("weft.serve.auth.hmac", SimpleNamespace(compare_digest=compare))
+    monkeypatch.setattr("weft.api.server.auth.hmac", SimpleNamespace(compare_digest=compare))
     gate = Gate(("good", "fine"))
     is_accepted = True
     try:

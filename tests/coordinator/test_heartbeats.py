@@ -11,8 +11,8 @@ import pytest
 from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator, tcp_endpoint
 from weft.coordinator.app import Limits
 from weft.coordinator.writer.writer import internal_cause
-from weft.core.node import existing_node
-from weft.journal import SqliteJournal
+from weft.ledger.core.node import existing_node
+from weft.ledger.journal import SqliteJournal
 from weft.model.commands import GiveUpNode
 from weft.model.ids import NodeId
 from weft.model.node import NodeStatus

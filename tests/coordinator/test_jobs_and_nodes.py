@@ -5,8 +5,8 @@ import pytest
 from tests.api_client import ApiClient, running_coordinator
 from tests.coordinator.pools import heartbeat, join, place, refusal, register
 from weft.coordinator.scheduling.session_slots import SESSION_MS
-from weft.core.engine_choice import Strategy
-from weft.core.silent_nodes import NODE_LOST_MS
+from weft.ledger.core.engine_choice import Strategy
+from weft.ledger.core.silent_nodes import NODE_LOST_MS
 from weft.model.ids import NodeId
 
 pytestmark = pytest.mark.coordinator(home=False)

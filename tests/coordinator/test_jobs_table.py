@@ -5,7 +5,7 @@ import pytest
 from harness.fakes import FakeClock
 from weft.coordinator.liveness.pool_and_load_reports import POOLS_PER_NODE_MAX, NodeObservations
 from weft.coordinator.scheduling.session_slots import Jobs
-from weft.core.engine_choice import Candidate, JobNeeds
+from weft.ledger.core.engine_choice import Candidate, JobNeeds
 from weft.model.engine_pool import PoolSnapshot, Seat
 from weft.model.errors import PlacementNotFound
 from weft.model.ids import NodeId, PlacementId

@@ -12,25 +12,25 @@ from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.availability.lab import KEY, Lab
 from tests.availability.stages import NAMESPACE, NODE_SECRET, OTHER_NAMESPACE, CelestiaStage, SystemClock, SystemRandom
 from tests.coordinator.test_shipping_checkpoint import COUNT, fill_and_lose_machine
-from weft.availability.cursors import Cursors
-from weft.availability.layer import Layer
-from weft.availability.layers import MemoryLayer
-from weft.availability.layers_from_settings import open_layers
-from weft.availability.log_assembly import Target, rebuild_from_layers
-from weft.availability.notes import Notes
 from weft.config import CelestiaSettings, LayerSettings, MockSettings
 from weft.coordinator.recovery.rebuild import restore_from_layers
-from weft.core.state import state_digest
-from weft.journal import SqliteJournal
-from weft.journal.envelope import Kind, wrap
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.availability.cursors import Cursors
+from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.layers_from_settings import open_layers
+from weft.ledger.availability.log_assembly import Target, rebuild_from_layers
+from weft.ledger.availability.notes import Notes
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.envelope import Kind, wrap
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import AvailabilityPolicy, ReconcilePolicy, Role, Thresholds
 from weft.model.celestia_namespace import Namespace
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace
 from weft.runtime.closing import closing
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 from weft.testing.celestia import mint_token
 
 P, S = Role.PRIMARY, Role.SECONDARY
@@ -49,7 +49,7 @@ def layers_of(stage: CelestiaStage, directory: Path, namespace: Namespace) -> di
     )
     with pytest.MonkeyPatch.context() as patch:
         # The stage owns the connection to the node and closes it; a process keeps it until it exits.
-        patch.setattr("weft.availability.layers_from_settings.HttpxHttp", lambda **_: stage.http)
+        patch.setattr("weft.ledger.availability.layers_from_settings.HttpxHttp", lambda **_: stage.http)
         return open_layers(LayerSettings(primary=settings), SystemClock(), SystemRandom(), KEY, directory)
 
 

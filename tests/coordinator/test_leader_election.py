@@ -10,12 +10,12 @@ from harness.core import register_node
 from harness.fakes import CountingRandom, FakeClock
 from weft.coordinator.writer.leader_election import LeaderElection
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.journal import MemoryJournal
-from weft.journal.incomplete_mark import announce_filling
+from weft.ledger.journal import MemoryJournal
+from weft.ledger.journal.incomplete_mark import announce_filling
 from weft.model.commands import FoundCluster
 from weft.model.errors import JournalFailed, NotTheWriter, Unavailable
 from weft.model.ids import Cause, Position, RequestId
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 LEASE_MS = 5_000
 

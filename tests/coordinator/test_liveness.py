@@ -8,7 +8,7 @@ import pytest
 
 from tests.api_client import ApiClient, FakeLender, running_coordinator
 from weft.coordinator.app import Limits
-from weft.journal import SqliteJournal
+from weft.ledger.journal import SqliteJournal
 
 pytestmark = pytest.mark.coordinator(home=False)
 

@@ -6,8 +6,8 @@ from harness.core import CoreHarness, core_with_lenders, register_node
 from harness.fakes import FakeClock
 from tests.core.test_extent_replica_plan import NAME, core_with_region, holders, region_of, reports, settle
 from weft.coordinator.liveness.attachment_reports import Faults
-from weft.coordinator.scheduling.extent_moves import Moves
-from weft.core.extent_replica_plan import Seen, due
+from weft.coordinator.repair.extent_moves import Moves
+from weft.ledger.core.extent_replica_plan import Seen, due
 from weft.model.commands import AdmitBeat, ConfirmRegion, DropReplica, PlanRegion
 from weft.model.ids import Incarnation, NodeId
 from weft.model.stripes import STRIPE_BYTES

@@ -16,7 +16,7 @@ from tests.coordinator.stores import (
     replicas,
     stored,
 )
-from weft.journal import SqliteJournal
+from weft.ledger.journal import SqliteJournal
 
 
 async def test_deleted_object_vanishes_and_holders_drop_it(client: ApiClient) -> None:

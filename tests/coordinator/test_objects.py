@@ -6,7 +6,7 @@ import pytest
 
 from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator
 from tests.coordinator.stores import ONE, OTHER, StoreNode, cluster, lose_other_nodes, register, replicas
-from weft.journal import SqliteJournal
+from weft.ledger.journal import SqliteJournal
 from weft.model.errors import JournalFailed
 
 

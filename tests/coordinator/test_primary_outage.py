@@ -12,9 +12,9 @@ from harness.core import append_all
 from tests.availability.lab import INTERVAL_MS, KEY, POLICY, Lab, until
 from tests.coordinator.outages import E, P, S, outage
 from tests.coordinator.test_catching_up import read_log
-from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.coordinator.app import Limits
-from weft.core.state import state_digest
+from weft.ledger.availability.log_assembly import Target, rebuild_from_layers
+from weft.ledger.core.state import state_digest
 from weft.model.availability import LayerStanding, ReconcilePolicy
 from weft.model.errors import NoLayer, NotAvailableYet
 from weft.testing.faults import Fault

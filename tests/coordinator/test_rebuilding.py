@@ -10,19 +10,19 @@ import pytest
 
 from harness.fakes import KEYRING, SECRET, CountingRandom, FakeClock
 from tests.api_client import ApiClient, node_body, running_coordinator
-from weft.availability.layers import MemoryLayer
 from weft.coordinator.app import Limits
 from weft.coordinator.recovery.rebuild import restore_from_journal
-from weft.core.snapshot import describe
-from weft.core.state import state_digest
-from weft.journal import MemoryJournal, SqliteJournal
-from weft.journal.envelope import Kind, wrap
-from weft.journal.snapshot_store import SnapshotFolder, seal_snapshot
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.core.snapshot import describe
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal import MemoryJournal, SqliteJournal
+from weft.ledger.journal.envelope import Kind, wrap
+from weft.ledger.journal.snapshot_store import SnapshotFolder, seal_snapshot
 from weft.model.availability import Role
 from weft.model.errors import JournalDamaged
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
 

@@ -12,22 +12,22 @@ import pytest
 
 from harness.core import append_all, core_with_nodes
 from harness.fakes import SECRET, CountingRandom, FakeClock
-from weft.availability.catalogue import survey_layers
-from weft.availability.layers import MemoryLayer
 from weft.config import CoordinatorSettings, read_coordinator_settings
 from weft.coordinator.recovery.at_start import LAYERS_AWAITED_MS_MAX, recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger, choose_log
-from weft.journal import SqliteJournal
-from weft.journal.envelope import Kind, wrap
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import UNFINISHED
+from weft.ledger.availability.catalogue import survey_layers
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.envelope import Kind, wrap
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.sqlite import UNFINISHED
 from weft.model.availability import Role
 from weft.model.batch import SealedBatch
 from weft.model.errors import InvalidField, JournalFailed, LayerFailed
 from weft.model.ids import Position
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.closing import closing
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
 OTHER_KEY = SigningKey.from_secret(b"the secret of another cluster", Domain.PUBLISHER)

@@ -10,7 +10,7 @@ import pytest
 from harness.fakes import SECRET
 from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator
 from weft.coordinator.writer.writer import internal_cause
-from weft.journal import SqliteJournal
+from weft.ledger.journal import SqliteJournal
 from weft.model.attachment import Mode, Right
 from weft.model.grant import grant_key, verify
 from weft.model.stripes import STRIPE_BYTES

@@ -11,10 +11,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from harness.fakes import SECRET, CountingRandom, FakeClock
 from weft.coordinator.app import Coordinator, Limits
-from weft.core.replay import follow
-from weft.core.state import State, state_digest
-from weft.journal import MemoryJournal
-from weft.telemetry import Log
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import State, state_digest
+from weft.ledger.journal import MemoryJournal
+from weft.runtime.telemetry import Log
 
 NAMES = st.sampled_from(["a", "b", "c", "d"])
 POOLS = st.lists(st.sampled_from(["p", "q"]), unique=True)

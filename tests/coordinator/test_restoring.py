@@ -13,23 +13,23 @@ from harness.core import append_all, core_with_nodes, register_node
 from harness.fakes import KEYRING, SECRET, CountingRandom, FakeClock
 from tests.availability.lab import list_as_earlier_version
 from tests.coordinator.test_recovering import Server, settings_of, start
-from weft.availability.cursors import Cursors
-from weft.availability.layer import commit_to
-from weft.availability.layers import MemoryLayer
-from weft.availability.log_assembly import rebuild_from_layers
-from weft.availability.notes import Notes
 from weft.coordinator.recovery.rebuild import Restored, begin_log, restore_from_journal, restore_from_layers
-from weft.core.snapshot import describe
-from weft.core.state import state_digest
-from weft.journal import Journal, SqliteJournal
-from weft.journal.envelope import Kind, wrap
-from weft.journal.snapshot_store import SnapshotFolder, seal_snapshot
+from weft.ledger.availability.cursors import Cursors
+from weft.ledger.availability.layer import commit_to
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.log_assembly import rebuild_from_layers
+from weft.ledger.availability.notes import Notes
+from weft.ledger.core.snapshot import describe
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal import Journal, SqliteJournal
+from weft.ledger.journal.envelope import Kind, wrap
+from weft.ledger.journal.snapshot_store import SnapshotFolder, seal_snapshot
 from weft.model.batch import SealedBatch
 from weft.model.commands import OpenTerm
 from weft.model.errors import JournalFailed, SnapshotFailed
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.closing import closing
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)

@@ -3,10 +3,10 @@
 from pathlib import Path
 
 from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator
-from weft.coordinator.scheduling.placement_nodes import DRAINING, OFFLINE, Roster
-from weft.core.hash_ring import Ring, describe_member
-from weft.core.silent_nodes import NODE_LOST_MS
-from weft.journal import SqliteJournal
+from weft.coordinator.liveness.placement_nodes import DRAINING, OFFLINE, Roster
+from weft.ledger.core.hash_ring import Ring, describe_member
+from weft.ledger.core.silent_nodes import NODE_LOST_MS
+from weft.ledger.journal import SqliteJournal
 from weft.model.constants import RING_UNIT_GB
 from weft.model.ids import NodeId
 

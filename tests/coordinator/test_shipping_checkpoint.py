@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from tests.availability.lab import Lab
-from weft.availability.cursors import SYNCED_BATCHES
-from weft.availability.layers import MemoryLayer
-from weft.availability.shipping_checkpoint import CHECKPOINT_MS, ShippingCheckpoint
+from weft.ledger.availability.cursors import SYNCED_BATCHES
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.shipping_checkpoint import CHECKPOINT_MS, ShippingCheckpoint
 from weft.model.availability import Role
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 P, S = Role.PRIMARY, Role.SECONDARY
 COUNT = 2 * SYNCED_BATCHES

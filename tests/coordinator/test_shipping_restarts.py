@@ -9,15 +9,15 @@ import pytest
 from harness.core import register_node
 from tests.availability.lab import CLUSTER, KEY, POLICY, Chance, Lab, list_as_earlier_version, until
 from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
-from weft.availability.layer import commit_to
-from weft.availability.layers import MemoryLayer
 from weft.coordinator.writer.writer import Writer
-from weft.journal.envelope import Kind, wrap
+from weft.ledger.availability.layer import commit_to
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.journal.envelope import Kind, wrap
 from weft.model.availability import LayerStanding
 from weft.model.batch import seal
 from weft.model.errors import NoLayer, NotAvailableYet
 from weft.model.ids import Cause, Position, RequestId
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 from weft.testing.faults import Fault
 
 

@@ -10,7 +10,7 @@ from tests.api_client import ApiClient, running_coordinator
 from tests.coordinator.pools import heartbeat, join, place, refusal
 from tests.coordinator.test_admission import outcome, queued, request_placement
 from weft.coordinator.scheduling.session_slots import Jobs
-from weft.core.engine_choice import Candidate, JobNeeds
+from weft.ledger.core.engine_choice import Candidate, JobNeeds
 from weft.model.engine_pool import PoolSnapshot
 from weft.model.errors import PoolUnavailable
 from weft.model.ids import NodeId, PlacementId

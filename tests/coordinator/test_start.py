@@ -10,7 +10,7 @@ import pytest
 
 from harness.core import CoreHarness, append_all, register_node
 from tests.api_client import running_coordinator
-from weft.journal import SqliteJournal
+from weft.ledger.journal import SqliteJournal
 from weft.model.commands import DrainNode, ResumeNode
 from weft.model.ids import NodeId
 
@@ -19,9 +19,9 @@ import os, sys
 import weft.coordinator.__main__
 from pathlib import Path
 from weft.config import read_layer_settings
-from weft.availability.layers_from_settings import open_layers
+from weft.ledger.availability.layers_from_settings import open_layers
 from weft.model.keyring import Keyring
-from weft.receipts.publisher_key import PublisherKey
+from weft.ledger.publisher_key import PublisherKey
 key = PublisherKey(Keyring((b"s" * 32,)))
 layers = open_layers(read_layer_settings(dict(pair.split("=") for pair in sys.argv[1:])), None, None, key, Path("."))
 print(len(layers), "httpx" in sys.modules)

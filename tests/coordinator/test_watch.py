@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator
+from weft.api.client.event_stream import EventStream
 from weft.api.events import WATCH_QUIET_MS, encode_event
 from weft.coordinator.handlers import events
 from weft.coordinator.handlers.events import WATCH_BATCHES_MAX, Cursor, parse_cursor
-from weft.coordinator_client.event_stream import EventStream
-from weft.journal import MemoryJournal, SqliteJournal
+from weft.ledger.journal import MemoryJournal, SqliteJournal
 from weft.model.batch import SealedBatch
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import InvalidField

@@ -15,7 +15,7 @@ from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.journal.test_authentication import next_batch
 from tests.journal.test_postgres import execute
 from weft.coordinator.app import Limits
-from weft.journal import Journal, SqliteJournal, open_shared_journal
+from weft.ledger.journal import Journal, SqliteJournal, open_shared_journal
 from weft.model.batch import seal
 from weft.model.ids import Position
 from weft.model.journal_address import JournalPlace

@@ -10,7 +10,7 @@ import pytest
 from tests.api_client import ApiClient, node_body, running_coordinator
 from weft.coordinator.app import Limits
 from weft.coordinator.writer.writer import internal_cause
-from weft.journal import Journal, MemoryJournal, SqliteJournal
+from weft.ledger.journal import Journal, MemoryJournal, SqliteJournal
 from weft.model.batch import Batch, Entry, SealedBatch
 from weft.model.commands import OpenTerm
 from weft.model.errors import JournalDamaged, JournalFailed

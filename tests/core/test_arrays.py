@@ -3,10 +3,10 @@
 import pytest
 
 from harness.core import CoreHarness, core_with_lenders, replay
-from weft.core.array_generations import takes_writers
-from weft.core.region import existing_region
-from weft.core.snapshot import describe, restore
-from weft.core.state import state_digest
+from weft.ledger.core.array_generations import takes_writers
+from weft.ledger.core.region import existing_region
+from weft.ledger.core.snapshot import describe, restore
+from weft.ledger.core.state import state_digest
 from weft.model import commands
 from weft.model.array import ArrayDescription
 from weft.model.attachment import Closing, Mode

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from harness.core import CoreHarness
-from weft.core.holdings import target_generation
+from weft.ledger.core.holdings import target_generation
 from weft.model.attachment import Closing, Mode
 from weft.model.commands import CloseAttachment, ConfirmRegion, OpenAttachment, PlanRegion, SealRegion
 from weft.model.errors import (

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft.core.committee_vote import (
+from weft.ledger.core.committee_vote import (
     ReceiptConsensus,
     Trigger,
     Vote,

@@ -3,7 +3,7 @@
 import pytest
 
 from harness.core import CoreHarness, register_node
-from weft.core.holdings import target_generation
+from weft.ledger.core.holdings import target_generation
 from weft.model.commands import AdmitBeat, RegisterEndpoint
 from weft.model.endpoint import EndpointHalf, RdmaHalf, TcpHalf, TransportType
 from weft.model.errors import NodeNotFound

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from weft.core.engine_choice import (
+from weft.ledger.core.engine_choice import (
     Candidate,
     JobNeeds,
     Pools,

@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from harness.core import CoreHarness, register_node
-from weft.core.departures import Departures
-from weft.core.extent_rebalancing import ExtentHeat, Move, even_out, make_room, move_away, move_nearer
-from weft.core.extent_replica_plan import Seen, due, held_memory, is_at_rest
-from weft.core.lender_reports import LenderReport
-from weft.core.relieved_machines import relieved_nodes
+from weft.ledger.core.departures import Departures
+from weft.ledger.core.extent_rebalancing import ExtentHeat, Move, even_out, make_room, move_away, move_nearer
+from weft.ledger.core.extent_replica_plan import Seen, due, held_memory, is_at_rest
+from weft.ledger.core.lender_reports import LenderReport
+from weft.ledger.core.relieved_machines import relieved_nodes
 from weft.model.attachment import Mode
 from weft.model.commands import (
     AdmitBeat,

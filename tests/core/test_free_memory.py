@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from harness.core import CoreHarness, register_node
-from weft.core.state import Draft, State, View, by_free_memory
+from weft.ledger.core.state import Draft, State, View, by_free_memory
 from weft.model.commands import AdmitBeat
 from weft.model.ids import Incarnation, NodeId
 from weft.model.stripes import STRIPE_BYTES

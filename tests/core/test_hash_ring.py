@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from weft.core.hash_ring import (
+from weft.ledger.core.hash_ring import (
     RING_POINTS_MAX,
     RING_POINTS_PER_UNIT,
     Ring,

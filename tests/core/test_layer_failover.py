@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from weft.core.layer_failover import ACTIVE, EDGES, begin, draw, observe, reconcile
+from weft.ledger.core.layer_failover import ACTIVE, EDGES, begin, draw, observe, reconcile
 from weft.model.availability import Evidence, LayerStanding, Role, Thresholds, Watched
 
 GOOD, BAD = True, False

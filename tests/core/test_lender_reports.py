@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from harness.core import CoreHarness
-from weft.core.lender_reports import UNATTACHED_MS_MAX, LenderReport, next_command
+from weft.ledger.core.lender_reports import UNATTACHED_MS_MAX, LenderReport, next_command
 from weft.model.commands import Command, ConfirmRegion, DeleteRegion, FailRegion, FinishRegion, LoseExtents, PlanRegion
 from weft.model.ids import Generation, Incarnation, NodeId, RegionId, RegionName
 from weft.model.region import Region, reserve_ms_max

@@ -3,8 +3,8 @@
 import pytest
 
 from harness.core import CoreHarness, replay
-from weft.core.object_names import existing_name
-from weft.core.state import state_digest
+from weft.ledger.core.object_names import existing_name
+from weft.ledger.core.state import state_digest
 from weft.model.commands import DeleteObject, NameObject, RegisterObject
 from weft.model.errors import ObjectNotFound, ObjectReplaced
 from weft.model.events import ObjectDeleted, ObjectNamed

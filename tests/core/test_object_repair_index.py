@@ -17,10 +17,10 @@ from tests.core.test_object_repair_plan import (
     make_object,
     ring_of,
 )
-from weft.core.object_placement import counted
-from weft.core.object_repair_index import Need, Replication
-from weft.core.object_repair_plan import Health, RepairBudget, health, plan
-from weft.core.object_stores import StoreNode, Stores
+from weft.ledger.core.object_placement import counted
+from weft.ledger.core.object_repair_index import Need, Replication
+from weft.ledger.core.object_repair_plan import Health, RepairBudget, health, plan
+from weft.ledger.core.object_stores import StoreNode, Stores
 from weft.model.ids import Generation, NodeId
 from weft.model.object import ObjectHash, StoredObject
 

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from weft.core.hash_ring import Ring, RingNode
-from weft.core.object_placement import counted, targets
-from weft.core.object_repair_plan import (
+from weft.ledger.core.hash_ring import Ring, RingNode
+from weft.ledger.core.object_placement import counted, targets
+from weft.ledger.core.object_repair_plan import (
     CopyReplica,
     Health,
     RepairBudget,

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from harness.core import CoreHarness, register_node, replay
-from weft.core.object import existing_object
-from weft.core.state import state_digest
+from weft.ledger.core.object import existing_object
+from weft.ledger.core.state import state_digest
 from weft.model.commands import (
     AdmitBeat,
     DeleteObject,

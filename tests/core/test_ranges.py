@@ -3,8 +3,8 @@
 import pytest
 
 from harness.core import CoreHarness, core_with_nodes, replay
-from weft.core.snapshot import capture, describe, parse_snapshot, restore, snapshot_bytes
-from weft.core.state import state_digest
+from weft.ledger.core.snapshot import capture, describe, parse_snapshot, restore, snapshot_bytes
+from weft.ledger.core.state import state_digest
 from weft.model.commands import BanMachine, DestroyCluster, GiveUpNode, JoinRange, LeaveRange, RemoveNode
 from weft.model.errors import InvalidField, NodeNotFound
 from weft.model.ids import Incarnation, NodeId

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft.core.reachability import Failure, cut_off
+from weft.ledger.core.reachability import Failure, cut_off
 from weft.model.ids import NodeId
 
 

@@ -4,14 +4,14 @@ import pytest
 from nacl.signing import SigningKey
 
 from harness.core import CoreHarness, replay
-from weft.core import receipt
-from weft.core.receipt import claims_between, marks_of, signed_claim
-from weft.core.snapshot import describe, restore
-from weft.core.state import State, state_digest
+from weft.ledger.core import receipt
+from weft.ledger.core.receipt import claims_between, marks_of, signed_claim
+from weft.ledger.core.snapshot import describe, restore
+from weft.ledger.core.state import State, state_digest
+from weft.ledger.receipts.verification import tree_of
 from weft.model.commands import DestroyCluster, FormCommittee, FoundCluster, RecordReceipts, RequestReceipt
 from weft.model.errors import Busy, CommitteeNotFound, InvalidField, ReceiptNotFound, ReceiptPending, StaleGeneration
 from weft.model.receipt import Committee, Member, SignedRun, Statement, workload_id
-from weft.receipts.verification import tree_of
 
 MEMBERS = tuple(Member(public_key=bytes([number]) * 32, address=f"http://c{number}") for number in range(4))
 

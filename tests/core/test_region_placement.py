@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weft.core.region_placement import Room, plan_layout
+from weft.ledger.core.region_placement import Room, plan_layout
 from weft.model.ids import Generation, Incarnation, NodeId
 from weft.model.region import Layout, Replica, locate
 from weft.model.stripes import STRIPE_BYTES

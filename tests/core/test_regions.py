@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from harness.core import CoreHarness, core_with_lenders, register_node
-from weft.core.holdings import target_extents, target_generation
+from weft.ledger.core.holdings import target_extents, target_generation
 from weft.model.attachment import Mode
 from weft.model.commands import (
     AdmitBeat,

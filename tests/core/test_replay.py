@@ -10,9 +10,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from harness.core import CoreHarness, register_node, replay
-from weft.core.dispatch import APPLICATIONS, DECISIONS
-from weft.core.replay import follow
-from weft.core.state import State, state_digest
+from weft.ledger.core.dispatch import APPLICATIONS, DECISIONS
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import State, state_digest
 from weft.model.attachment import Closing, Mode
 from weft.model.batch import SealedBatch, seal
 from weft.model.commands import (

@@ -5,10 +5,10 @@ from collections import Counter
 import pytest
 
 from harness.core import CoreHarness, register_node, replay
-from weft.core.departures import Departures
-from weft.core.extent_replica_plan import Seen, due, held_memory, is_at_rest
-from weft.core.lender_reports import LenderReport
-from weft.core.state import state_digest
+from weft.ledger.core.departures import Departures
+from weft.ledger.core.extent_replica_plan import Seen, due, held_memory, is_at_rest
+from weft.ledger.core.lender_reports import LenderReport
+from weft.ledger.core.state import state_digest
 from weft.model import commands
 from weft.model.errors import CapacityExceeded
 from weft.model.stripes import STRIPE_BYTES

@@ -1,9 +1,9 @@
 """A log that was set back to an older copy gives out no number that nodes and lenders have seen already."""
 
 from harness.core import CoreHarness, core_with_lenders, replay
-from weft.core.holdings import target_generation
-from weft.core.snapshot import capture, describe, restore
-from weft.core.state import state_digest
+from weft.ledger.core.holdings import target_generation
+from weft.ledger.core.snapshot import capture, describe, restore
+from weft.ledger.core.state import state_digest
 from weft.model.attachment import Closing, Mode
 from weft.model.commands import CloseAttachment, ConfirmRegion, OpenAttachment, OpenTerm, PlanRegion
 from weft.model.events import AttachmentOpened

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from harness.core import CoreHarness, register_node
-from weft.core.silent_nodes import TABLE, NodeTimeouts, Signal, Standing, judge, standing, step
+from weft.ledger.core.silent_nodes import TABLE, NodeTimeouts, Signal, Standing, judge, standing, step
 from weft.model.commands import AdmitBeat, DescribeNode, DrainNode, GiveUpNode, PurgeNode, ResumeNode
 from weft.model.events import (
     NodeAppeared,

@@ -4,9 +4,9 @@ import msgspec
 import pytest
 
 from harness.core import CoreHarness, register_node, replay
-from weft.core.replay import follow
-from weft.core.snapshot import Snapshot, capture, describe, parse_snapshot, restore, snapshot_bytes
-from weft.core.state import State, state_digest
+from weft.ledger.core.replay import follow
+from weft.ledger.core.snapshot import Snapshot, capture, describe, parse_snapshot, restore, snapshot_bytes
+from weft.ledger.core.state import State, state_digest
 from weft.model.commands import AdmitBeat, DrainNode, NameObject, PlanRegion, RegisterEndpoint, RegisterObject
 from weft.model.endpoint import TcpHalf
 from weft.model.errors import SnapshotDamaged

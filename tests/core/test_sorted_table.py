@@ -3,8 +3,8 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from weft.core import sorted_table
-from weft.core.sorted_table import OrderedKeys
+from weft.ledger.core import sorted_table
+from weft.ledger.core.sorted_table import OrderedKeys
 
 KEYS = st.integers(0, 400).map(lambda number: f"{number:03}")
 

@@ -11,15 +11,15 @@ from harness.core import CoreHarness, register_node
 from harness.processes import ROOT
 from tests.command_fuzzer import CommandFuzzer
 from tests.core.test_receipts import committee, core_with_committee, request, signed
+from weft.api.rotation.messages import as_signed, sign
 from weft.api.secret import KeyringReport, RotationOrder
-from weft.core.snapshot import describe, parse_snapshot, restore, snapshot_bytes
-from weft.core.state import state_digest
-from weft.keys.messages import as_signed, sign
+from weft.ledger.core.snapshot import describe, parse_snapshot, restore, snapshot_bytes
+from weft.ledger.core.state import state_digest
 from weft.model import commands
 from weft.model.access import Rotation
 from weft.model.errors import BadReceipt, BadSignature, InvalidField
 from weft.model.keyring import Phase
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 KEY, OTHER_KEY = (SigningKey(bytes([number]) * 32, Domain.MACHINE) for number in (1, 2))
 

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from harness.core import CoreHarness, replay
-from weft.core.state import state_digest
-from weft.core.workload_scheduler import NodeScore, choose, judge, scheduler_config, score
+from weft.ledger.core.state import state_digest
+from weft.ledger.core.workload_scheduler import NodeScore, choose, judge, scheduler_config, score
 from weft.model.commands import ConfigureScheduler, DestroyCluster
 from weft.model.errors import NoSuitableNode
 from weft.model.ids import NodeId

@@ -4,8 +4,9 @@ import pytest
 
 from tests.browser import open_browser
 from tests.dashboard.test_page import picture
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 
 pytestmark = pytest.mark.process
 

@@ -12,10 +12,11 @@ import weft
 from harness.journal_servers import NatsServer
 from harness.ports import free_port
 from tests.browser import BrowserPage, open_browser
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 from weft.client import Client
-from weft.dashboard import PAGE
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.coordinator.dashboard import PAGE
 from weft.model.grant import http_token
 
 pytestmark = pytest.mark.process

@@ -14,9 +14,10 @@ from harness.waiting import wait_until
 from tests.browser import BrowserPage, open_browser
 from tests.dashboard.test_page import picture
 from tests.terminal import Terminal
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 from weft.client import Client
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 from weft.model.grant import http_token
 
 pytestmark = [

@@ -19,7 +19,7 @@ import pytest
 from harness.gpu.driver import DlpackArray, Driver, GpuArray
 from tests.dataplane.test_gpu_text import random_block
 from tests.net_plugins import prepare
-from weft.client import uccl
+from weft import uccl
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.endpoint_metadata import Metadata
 from weft.dataplane.gpu import HEAD_BYTES

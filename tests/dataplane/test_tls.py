@@ -10,7 +10,7 @@ import pytest
 import weft
 from harness.gpu.driver import Driver, GpuArray
 from weft import _native
-from weft.client.security import configure_tls
+from weft.client.connection.security import configure_tls
 from weft.coordinator.tls_context import server_context
 from weft.dataplane import issue_certificate, leave_tls, make_authority, prepare_tls, tls_names
 from weft.dataplane.endpoint import Endpoint

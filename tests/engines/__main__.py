@@ -14,8 +14,9 @@ from typing import Any
 import weft
 from harness.ports import free_port
 from tests.engines.disaggregated import prefill_and_decode
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 HERE = Path(__file__).parent
 MODEL = os.environ.get("MODEL", "HuggingFaceTB/SmolLM2-135M-Instruct")

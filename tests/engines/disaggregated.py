@@ -11,7 +11,7 @@ import httpx
 
 from harness.ports import free_port
 from weft.cli.demo.crew import Child, Crew
-from weft.cli.failure import CommandFailed
+from weft.runtime.command_failed import CommandFailed
 
 RECIPE = Path(__file__).parents[2] / "docs" / "recipes" / "use-weft-in-nixl.md"
 DEADLINE_S = 900.0

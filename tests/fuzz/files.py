@@ -12,14 +12,14 @@ from tests.test_receipt_files import FIRST_KEY, committee_of, receipts_of
 from weft import config
 from weft.api.engine_nodes import pool_to_body
 from weft.cli import receipt
-from weft.cometbft.home import peer_address
 from weft.config import chain, credentials, keyring_file
-from weft.engine_files import EnginePools, HandoffDirectory, process_is_alive
-from weft.keys.machine_key import KEY_FILE, read_machine_key
+from weft.config.machine_key import KEY_FILE, read_machine_key
+from weft.ledger.cometbft.home import peer_address
+from weft.ledger.receipts.verification import verify_receipt
 from weft.model.chain import Chain, ChainMember
 from weft.model.keyring import Keyring
 from weft.model.receipt_file import SignedReceipt
-from weft.receipts.verification import verify_receipt
+from weft.runtime.engines.handoff_files import EnginePools, HandoffDirectory, process_is_alive
 
 _SECRET = b"7b" * 32
 

@@ -9,24 +9,24 @@ import msgspec
 from tests.api_client import FakeLender, running_coordinator
 from tests.fuzz.running import Parser
 from weft._native import wire_vectors
+from weft.api.client.call import ApiCall, parse, refusal
+from weft.api.client.event_stream import EventStream
+from weft.api.client.interfaces import Response
 from weft.api.regions import RegionInfo
-from weft.availability.blob_parts import PartAssembler
-from weft.client.guest import firecracker_message
 from weft.client.transfers import uccl_item
 from weft.client.transfers.uccl_descriptors import XferDesc, deserialize, serialize
 from weft.coordinator.committee.messages import Post
 from weft.coordinator.committee.peers import _parse_answer
-from weft.coordinator_client.call import ApiCall, parse, refusal
-from weft.coordinator_client.event_stream import EventStream
-from weft.coordinator_client.interfaces import Response
-from weft.core.snapshot import describe, parse_snapshot, snapshot_bytes
 from weft.dataplane import object_messages
 from weft.dataplane.endpoint_metadata import Metadata
-from weft.journal import MemoryJournal
-from weft.journal.envelope import Kind, unwrap, wrap
-from weft.journal.snapshot_store import wrap_pieces
+from weft.frontends.guest import firecracker_message
+from weft.ledger.availability.blob_parts import PartAssembler
+from weft.ledger.core.snapshot import describe, parse_snapshot, snapshot_bytes
+from weft.ledger.journal import MemoryJournal
+from weft.ledger.journal.envelope import Kind, unwrap, wrap
+from weft.ledger.journal.snapshot_store import wrap_pieces
 from weft.model.batch import unseal
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.interfaces import Answer
 
 _PUBLISHER = SigningKey(bytes(32), Domain.PUBLISHER)

@@ -18,21 +18,21 @@ from tests.fuzz.running import Parser
 from weft.agent.extent_plan import SavedHoldings
 from weft.agent.restart import FORMAT, State
 from weft.api.witness import BlobKept, BlobLine, BlobList
-from weft.availability.layer import commit_to
-from weft.availability.layers.celestia.commitment import share_commitment
-from weft.availability.layers.celestia.node import CelestiaNode
-from weft.availability.layers.celestia.node_errors import CallFailed
-from weft.availability.layers.celestia.rpc import Rpc
-from weft.availability.layers.witness_client import BlobServer, ServerHealth
-from weft.availability.server import blob_log
-from weft.cli.run.unservable_programs import SHELL, find_obstacle_in_file
 from weft.client.datasets import http_source
 from weft.client.datasets.listing import Listing, encode_listing
 from weft.client.datasets.source import FOLDER, Info
-from weft.cometbft import abci
-from weft.journal import SqliteJournal
-from weft.journal.sqlite import FILE_NAME, TAIL_NOTE, holds_nothing
-from weft.journal.sqlite_repair import repair_batch, repair_checksums
+from weft.jobs.unservable_programs import SHELL, find_obstacle_in_file
+from weft.ledger.availability.layer import commit_to
+from weft.ledger.availability.layers.celestia.commitment import share_commitment
+from weft.ledger.availability.layers.celestia.node import CelestiaNode
+from weft.ledger.availability.layers.celestia.node_errors import CallFailed
+from weft.ledger.availability.layers.celestia.rpc import Rpc
+from weft.ledger.availability.layers.witness_client import BlobServer, ServerHealth
+from weft.ledger.availability.server import blob_log
+from weft.ledger.cometbft import abci
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.sqlite import FILE_NAME, TAIL_NOTE, holds_nothing
+from weft.ledger.journal.sqlite_repair import repair_batch, repair_checksums
 from weft.model.celestia_namespace import parse_namespace
 from weft.model.errors import Failed
 from weft.model.ids import Incarnation, Position

@@ -10,9 +10,9 @@ from pathlib import Path
 from random import Random
 
 from tests.fuzz.mutations import mutated
-from weft.cli.failure import CommandFailed
 from weft.model.errors import WeftError
 from weft.model.shortening import MESSAGE_LENGTH_MAX
+from weft.runtime.command_failed import CommandFailed
 
 CPU_S_MAX = 2.0
 """For one input, of which most take a millisecond. Other processes do not add to it."""

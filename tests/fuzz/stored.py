@@ -12,15 +12,15 @@ import msgspec
 from harness.core import CoreHarness, register_node
 from tests.fuzz.records import folder_of
 from tests.fuzz.running import Parser
-from weft.availability.acknowledged_log import check_journal
-from weft.availability.anchor import Anchor
-from weft.availability.cursors import Cursors
-from weft.availability.notes import FILE_NAME, Notes
-from weft.availability.posted_blobs import has_listed_blobs
-from weft.core.snapshot import describe
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.availability.acknowledged_log import check_journal
+from weft.ledger.availability.anchor import Anchor
+from weft.ledger.availability.cursors import Cursors
+from weft.ledger.availability.notes import FILE_NAME, Notes
+from weft.ledger.availability.posted_blobs import has_listed_blobs
+from weft.ledger.core.snapshot import describe
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.ids import Position
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 _KEY = SigningKey(bytes(32), Domain.PUBLISHER)
 _NOTES = {

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from tests.fuzz.running import Parser
 from weft.client.datasets import url_source
-from weft.client.guest.qemu import read_answer
-from weft.cometbft import engine, rpc
 from weft.config.unmounted_disk import check_disk, ends_with_container
+from weft.frontends.guest.qemu import read_answer
+from weft.ledger.cometbft import engine, rpc
 from weft.runtime.mountinfo import parse_mountinfo
 
 _MOUNTINFO = (

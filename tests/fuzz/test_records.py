@@ -6,7 +6,7 @@ from tests.fuzz.records import receive_state, serve_abci
 from weft.client.datasets import http_source
 from weft.client.datasets.listing import Listing, encode_listing
 from weft.client.datasets.source import FOLDER
-from weft.cometbft.abci import encode
+from weft.ledger.cometbft.abci import encode
 from weft.model.errors import Failed
 
 REQUESTS = {

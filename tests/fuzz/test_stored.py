@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from tests.fuzz.stored import notes_files, read_changed_notes
-from weft.availability.notes import Notes
-from weft.availability.posted_blobs import has_listed_blobs
 from weft.coordinator.recovery.replaced_journal import finish_exchange
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import UNFINISHED
+from weft.ledger.availability.notes import Notes
+from weft.ledger.availability.posted_blobs import has_listed_blobs
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.sqlite import UNFINISHED
 from weft.model.errors import JournalFailed, PendingFailed
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 
 @pytest.mark.parametrize(

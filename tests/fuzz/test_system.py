@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from weft.cli.run.control_group import parent_group
 from weft.client.datasets import mount_table, url_source
-from weft.client.guest.qemu import read_answer
-from weft.cometbft import rpc
 from weft.config.unmounted_disk import ends_with_container
+from weft.frontends.guest.qemu import read_answer
+from weft.jobs.swap.control_group import parent_group
+from weft.ledger.cometbft import rpc
 from weft.model.errors import NotSupported
 
 

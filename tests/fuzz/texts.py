@@ -5,14 +5,14 @@ from collections.abc import Callable
 from functools import partial
 
 from tests.fuzz.running import Parser
+from weft.api.client.call import ApiCall, as_request
 from weft.api.cluster import parse_address
-from weft.cli.job.allocation import expand_counts, expand_hosts
-from weft.cli.job.mounts import parse_mount
-from weft.client.guest.qemu_arguments import memory_bytes
-from weft.client.guest.regions import process_of
 from weft.config import addresses, announcement, chain, credentials, join_text, reading
 from weft.coordinator.handlers.events import parse_cursor
-from weft.coordinator_client.call import ApiCall, as_request
+from weft.frontends.guest.qemu_arguments import memory_bytes
+from weft.frontends.guest.regions import process_of
+from weft.jobs.slurm.allocation import expand_counts, expand_hosts
+from weft.jobs.slurm.mounts import parse_mount
 from weft.model import ids, keyring
 from weft.model.celestia_namespace import parse_namespace
 from weft.model.endpoint import parse_gid
@@ -21,9 +21,9 @@ from weft.model.escaping import printable
 from weft.model.journal_address import parse_journal
 from weft.model.object import parse_object_hash
 from weft.model.object_name import parse_object_name
+from weft.model.signing_keys import parse_public_key
 from weft.model.sizes import parse_size
 from weft.model.url_redaction import redact
-from weft.receipts.signing_keys import parse_public_key
 
 _URLS = ("https://ada:pw@example.org:8080/weft?sig=1", "[::1]:8080", "10.0.0.1:80")
 _TEXTS: dict[str, tuple[Callable[[str], object], tuple[str, ...]]] = {

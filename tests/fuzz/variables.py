@@ -11,11 +11,11 @@ from tests.fuzz.running import Parser
 from weft import config
 from weft.agent.cloud_settings import read_cloud
 from weft.agent.settings import MachineMemory, read_settings
-from weft.cli.failure import CommandFailed
-from weft.cli.job.description import JobDescription, read_job
-from weft.cli.job.tasks import read_tasks
 from weft.config import availability, committee, coordinator, layers, service_environment
+from weft.jobs.slurm.description import JobDescription, read_job
+from weft.jobs.slurm.tasks import read_tasks
 from weft.model.errors import WeftError
+from weft.runtime.command_failed import CommandFailed
 
 _SECTIONS = tomllib.loads((Path(__file__).parents[1] / "house/variables.toml").read_text()).values()
 _NAMES = {name for section in _SECTIONS for name in section} - set(service_environment._PATHS)

@@ -9,8 +9,8 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from weft.api.client.route_methods import ALIASES, signature_of
 from weft.api.routes import ROUTES
-from weft.coordinator_client.route_methods import ALIASES, signature_of
 
 HEAD = """# Made from the route table by `python -m tests.house.references`.
 # fmt: off

@@ -20,7 +20,7 @@ from weft.api.errors import status_of_class
 
 ROOT = Path(__file__).parents[2]
 PAGES = ROOT / "docs" / "reference"
-CLIENT_STUB = ROOT / "python" / "weft" / "coordinator_client" / "operations.pyi"
+CLIENT_STUB = ROOT / "python" / "weft" / "api" / "client" / "operations.pyi"
 RECIPES = sorted((ROOT / "docs" / "recipes").glob("*.md"))
 COMMAND = "python -m tests.house.references"
 REMEDIES: Mapping[str, str] = tomllib.loads(Path(__file__).with_name("remedies.toml").read_text())

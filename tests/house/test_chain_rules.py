@@ -13,6 +13,8 @@ from weft.model.version import VERSION
 PACKAGES = Path(weft.__file__).parents[1]
 RELEASED = {"0.5.0": (1, "6b48191340cd6ae9")}
 """The rules of each release, and the digest of the code that decides its blocks."""
+_RULES_PACKAGES = ("weft.model", "weft.ledger.core", "weft.core")
+"""The last one is the name in 0.5.0."""
 
 
 def rules_digest(packages):
@@ -30,7 +32,7 @@ def rules_digest(packages):
         tree = ast.parse(path.read_text())
         codes[name] = list(words_of(tree))
         for node in ast.walk(tree):
-            if isinstance(node, ast.ImportFrom) and node.module.startswith(("weft.core", "weft.model")):
+            if isinstance(node, ast.ImportFrom) and node.module.startswith(_RULES_PACKAGES):
                 waiting += [node.module, *(f"{node.module}.{one.name}" for one in node.names)]
     return hashlib.sha256(repr(sorted(codes.items())).encode()).hexdigest()[:16]
 
@@ -63,9 +65,9 @@ def test_recorded_digest_is_that_of_the_release(tmp_path):
 
 
 def test_digest_follows_decisions_and_ignores_comments(tmp_path):
-    for folder in ("core", "model", "coordinator/chain"):
+    for folder in ("ledger/core", "model", "coordinator/chain"):
         shutil.copytree(PACKAGES / "weft" / folder, tmp_path / "weft" / folder)
-    placement = tmp_path / "weft/core/region_placement.py"
+    placement = tmp_path / "weft/ledger/core/region_placement.py"
     source = placement.read_text()
     placement.write_text(source.replace('"""Plans', '# A comment.\n"""Decides'))
     assert rules_digest(tmp_path) == rules_digest(PACKAGES)

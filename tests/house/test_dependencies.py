@@ -12,7 +12,7 @@ MODULES = {"pynacl": "nacl", "nats-py": "nats", "cuda-core": "cuda"}
 OPTIONAL = {
     "delta": ("client/formats/delta.py",),
     "fsspec": ("client/datasets/", "client/filesystem.py", "client/formats/location.py"),
-    "journals": ("journal/nats", "journal/postgres"),
+    "journals": ("ledger/journal/nats", "ledger/journal/postgres"),
     "tables": (
         *("client/formats/delta.py", "client/formats/int96.py", "client/formats/table"),
         *("client/sharing/arrow_", "client/sharing/pandas_"),

@@ -49,13 +49,48 @@ def test_file_imports_only_allowed_packages() -> None:
         assert packages_imported(path) <= {package, *ALLOWED[package]}, f"{name} imports what {package} may not"
 
 
+def test_package_has_few_entries() -> None:
+    assert {package_of(path) for path in FILES} == set(ALLOWED)
+    assert len(ALLOWED) <= 18
+
+
+@pytest.mark.parametrize("package", TABLE["layers"])
+def test_nothing_inside_a_package_imports_upwards(package: str) -> None:
+    layers = TABLE["layers"][package]
+
+    def height(part: str) -> int:
+        return layers.index(part if part in layers else "*")
+
+    offenders = [
+        f"{path.relative_to(PACKAGE)} imports {name}"
+        for path in (PACKAGE / package).rglob("*.py")
+        for name in imported(path)
+        if name.startswith(f"weft.{package}.")
+        and height(name.split(".")[2]) > height(path.relative_to(PACKAGE / package).parts[0].removesuffix(".py"))
+    ]
+    assert offenders == []
+
+
+@pytest.mark.parametrize("pattern", TABLE["pure"])
+def test_rules_and_routes_import_only_data_types(pattern: str) -> None:
+    names = {name for path in PACKAGE.glob(pattern) for name in imported(path) if name.startswith("weft.")}
+    assert names
+    assert [name for name in names if not name.startswith(tuple(TABLE["pure"][pattern]))] == []
+
+
+def test_commands_start_no_process() -> None:
+    """Supervising is the work of `jobs` and `machine`. The demo has its own processes."""
+    commands = [path for path in (PACKAGE / "cli").rglob("*.py") if "demo" not in path.relative_to(PACKAGE).parts]
+    assert [path.name for path in commands if re.search(r"Popen|os\.fork|posix_spawn", path.read_text())] == []
+
+
 @pytest.mark.parametrize("section", ["forbidden", "ports"])
 def test_restricted_modules_are_imported_only_where_allowed(section: str) -> None:
     modules, packages = set(TABLE[section]["modules"]), TABLE[section]["packages"]
     offenders = [
         f"{path.relative_to(PACKAGE)} imports {name}"
         for path in FILES
-        if package_of(path) in packages and path.name != "__main__.py"
+        if str(path.relative_to(PACKAGE)).startswith(tuple(packages)) and path.name != "__main__.py"
         for name in imported(path)
         if name.split(".")[0] in modules
     ]

@@ -3,7 +3,7 @@
 from weft.api.heartbeat import BEAT_WAIT_MS
 from weft.client.regions.lease_renewal import LEASE_RENEW_MS
 from weft.coordinator.liveness.leases import LEASE_MS
-from weft.core.silent_nodes import NODE_SILENT_MS
+from weft.ledger.core.silent_nodes import NODE_SILENT_MS
 
 
 def test_lease_outlasts_five_lost_renewals() -> None:

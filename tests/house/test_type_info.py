@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from weft.coordinator_client.call import ApiCall, parse
-from weft.coordinator_client.interfaces import Response
+from weft.api.client.call import ApiCall, parse
+from weft.api.client.interfaces import Response
 
 PACKAGE = Path(__file__).parents[2] / "python" / "weft"
-THREADED = ("client", "coordinator_client", "dataplane", "kv")
+THREADED = ("client", "api/client", "dataplane", "frontends", "kv")
 """The packages that run in the threads of users' programs."""
 
 

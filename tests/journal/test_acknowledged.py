@@ -12,9 +12,9 @@ from harness.core import append_all, core_with_nodes
 from harness.journal_servers import PostgresServer
 from harness.ports import free_port, is_listening
 from harness.waiting import wait_until
-from weft.journal import MemoryJournal
-from weft.journal.acknowledged import AcknowledgedTail
-from weft.journal.postgres import PostgresJournal
+from weft.ledger.journal import MemoryJournal
+from weft.ledger.journal.acknowledged import AcknowledgedTail
+from weft.ledger.journal.postgres import PostgresJournal
 from weft.model.batch import SealedBatch, unseal
 from weft.model.errors import JournalDamaged, LaterVersion, Misconfigured
 from weft.model.ids import Position

@@ -10,15 +10,15 @@ from harness.core import append_all, core_with_nodes
 from harness.fakes import KEYRING, SECRET
 from tests.api_client import node_body, running_coordinator
 from tests.coordinator.test_recovering import offline_ledger
-from weft.journal import Journal, MemoryJournal, SqliteJournal
-from weft.journal.authentication import AuthenticatedJournal
+from weft.ledger.journal import Journal, MemoryJournal, SqliteJournal
+from weft.ledger.journal.authentication import AuthenticatedJournal
 from weft.model.batch import Batch, Entry, SealedBatch, seal, unseal
 from weft.model.celestia_namespace import derive_namespace
 from weft.model.errors import JournalDamaged, LaterVersion, Misconfigured
 from weft.model.events import NodeRemoved
 from weft.model.ids import NodeId, Position
 from weft.model.keyring import Keyring, Phase, successor
-from weft.receipts import derive_seed
+from weft.model.signing_keys import derive_seed
 from weft.runtime.closing import closing
 
 RELEASED = core_with_nodes("1", "2").log
@@ -90,7 +90,7 @@ def test_signature_is_hmac_under_an_hkdf_key(monkeypatch: pytest.MonkeyPatch) ->
     key = hmac.digest(extracted, b"hmac journal\x01", "sha256")
     assert sealed.body[-32:] == sealed.batch.verifier == hmac.digest(key, sealed.body[:-32], "sha256")
     assert unseal(sealed.body, Position(1)) == sealed
-    monkeypatch.setattr("weft.receipts.signing_keys._SALT", bytes(range(13)))
+    monkeypatch.setattr("weft.model.signing_keys._SALT", bytes(range(13)))
     derived = derive_seed(b"\x0b" * 22, bytes(range(0xF0, 0xFA)))
     assert derived.hex() == "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf"
 

@@ -9,9 +9,9 @@ import pytest
 
 from harness.core import CoreHarness, append_all
 from tests.fuzz.records import read_journal
-from weft.journal import SqliteJournal
-from weft.journal.sqlite import FILE_NAME, TAIL_NOTE
-from weft.journal.sqlite_repair import repair_batch
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.sqlite import FILE_NAME, TAIL_NOTE
+from weft.ledger.journal.sqlite_repair import repair_batch
 from weft.model.errors import JournalDamaged, JournalFailed
 from weft.model.ids import Position
 

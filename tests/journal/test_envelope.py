@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weft.journal.envelope import OVERHEAD_BYTES, Kind, Publisher, unwrap, wrap
+from weft.ledger.journal.envelope import OVERHEAD_BYTES, Kind, Publisher, unwrap, wrap
 from weft.model.errors import BlobForeign
 from weft.model.ids import ClusterId
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 OURS = SigningKey.from_secret(b"ours", Domain.PUBLISHER)
 THEIRS = SigningKey.from_secret(b"theirs", Domain.PUBLISHER)

@@ -11,7 +11,7 @@ import pytest
 
 from harness.journal_servers import PostgresServer
 from tests.journal.test_postgres import LOG, append_all, execute
-from weft.journal.postgres import PostgresJournal
+from weft.ledger.journal.postgres import PostgresJournal
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
 from weft.runtime.closing import closing
@@ -50,7 +50,7 @@ async def test_batch_that_no_standby_has_is_not_confirmed(
 ) -> None:
     server, journal = waiting
     with monkeypatch.context() as patch:
-        patch.setattr("weft.journal.postgres.REQUEST_MS_MAX", 1_000)
+        patch.setattr("weft.ledger.journal.postgres.REQUEST_MS_MAX", 1_000)
         ending = asyncio.create_task(end_wait(server, function))
         with pytest.raises(JournalFailed):
             await journal.append(LOG[2], Position(2))

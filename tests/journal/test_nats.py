@@ -16,9 +16,9 @@ from nats.js.errors import NotFoundError, ServiceUnavailableError
 
 from harness.core import CoreHarness, register_node
 from harness.journal_servers import NatsCluster, NatsServer
-from weft.journal import nats_client as natsclient
-from weft.journal.nats import NatsJournal
-from weft.journal.nats_streams import StreamNames, wanted_streams
+from weft.ledger.journal import nats_client as natsclient
+from weft.ledger.journal.nats import NatsJournal
+from weft.ledger.journal.nats_streams import StreamNames, wanted_streams
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace, parse_journal
@@ -116,7 +116,7 @@ async def test_lost_append_differs_from_other_writers_batch(nats_server: NatsSer
 
 
 def test_too_old_server_is_refused(nats_server: NatsServer, monkeypatch: Any) -> None:
-    monkeypatch.setattr("weft.journal.nats_client._VERSION_MIN", (99, 0))
+    monkeypatch.setattr("weft.ledger.journal.nats_client._VERSION_MIN", (99, 0))
     with pytest.raises(Misconfigured, match="or newer"):
         use(nats_server.place("old"), do_nothing)
 
@@ -227,7 +227,7 @@ async def test_journal_reconnects_after_authorization_error(tmp_path: Path) -> N
 
 
 async def test_journal_waits_for_starting_server(tmp_path: Path, monkeypatch: Any) -> None:
-    monkeypatch.setattr("weft.journal.nats.JOURNAL_CONNECT_MS_MAX", 60_000)
+    monkeypatch.setattr("weft.ledger.journal.nats.JOURNAL_CONNECT_MS_MAX", 60_000)
     with NatsServer(tmp_path) as server:
         server.kill()
         opening = asyncio.ensure_future(NatsJournal.open(server.place("early")))
@@ -240,7 +240,7 @@ async def test_journal_waits_for_starting_server(tmp_path: Path, monkeypatch: An
 
 
 async def test_silent_server_times_out(monkeypatch: Any) -> None:
-    monkeypatch.setattr("weft.journal.nats.JOURNAL_CONNECT_MS_MAX", 200)
+    monkeypatch.setattr("weft.ledger.journal.nats.JOURNAL_CONNECT_MS_MAX", 200)
     ends: list[bytes] = []
     closed_event = asyncio.Event()
 
@@ -320,7 +320,7 @@ async def test_repeated_reads_can_be_cancelled(nats_server: NatsServer) -> None:
 
 
 async def test_late_replica_is_not_damage(nats_server: NatsServer, monkeypatch: Any) -> None:
-    monkeypatch.setattr("weft.journal.nats.REQUEST_MS_MAX", 200)
+    monkeypatch.setattr("weft.ledger.journal.nats.REQUEST_MS_MAX", 200)
     async with closing(await NatsJournal.open(nats_server.place("late"))) as journal:
         await journal.append(LOG[0], Position(0))
 
@@ -347,7 +347,7 @@ async def test_wrong_hint_wakes_follower_once(nats_server: NatsServer) -> None:
 
 
 def test_unreachable_server_is_named(tmp_path: Path, monkeypatch: Any) -> None:
-    monkeypatch.setattr("weft.journal.nats.JOURNAL_CONNECT_MS_MAX", 300)
+    monkeypatch.setattr("weft.ledger.journal.nats.JOURNAL_CONNECT_MS_MAX", 300)
     server = NatsServer(tmp_path)
     server.kill()
     place = server.place("gone")
@@ -404,7 +404,7 @@ class Proxy:
 async def test_silent_server_is_replaced_by_next_address(nats_server: NatsServer, monkeypatch: Any) -> None:
     # The worst case for a client that picks servers at random: the silent one always comes first.
     monkeypatch.setattr("nats.aio.client.shuffle", lambda servers: None)
-    monkeypatch.setattr("weft.journal.nats._LOST_S_MAX", 0.3)
+    monkeypatch.setattr("weft.ledger.journal.nats._LOST_S_MAX", 0.3)
     proxy = Proxy(nats_server.port)
     place = msgspec.structs.replace(nats_server.place("power"), servers=(await proxy.listen(),))
     journal = await NatsJournal.open(place)

@@ -15,7 +15,7 @@ import pytest
 from harness.core import CoreHarness, register_node
 from harness.journal_servers import PostgresServer
 from harness.ports import free_port
-from weft.journal.postgres import PostgresJournal
+from weft.ledger.journal.postgres import PostgresJournal
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace
@@ -138,7 +138,7 @@ async def test_interrupted_read_is_repeated(postgres_server: PostgresServer) -> 
 async def test_silent_host_leaves_time_for_next_one(
     postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("weft.journal.postgres_hosts.CONNECT_MS_MAX", 200)
+    monkeypatch.setattr("weft.ledger.journal.postgres_hosts.CONNECT_MS_MAX", 200)
 
     async def stay_silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
@@ -154,7 +154,7 @@ async def test_silent_host_leaves_time_for_next_one(
 
 
 async def test_append_waits_for_restarting_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.journal.postgres.JOURNAL_APPEND_MS_MAX", 60_000)
+    monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_APPEND_MS_MAX", 60_000)
     with PostgresServer() as server:
         async with closing(await PostgresJournal.open(server.place("restarted"))) as journal:
             await append_all(journal, last=2)
@@ -166,7 +166,7 @@ async def test_append_waits_for_restarting_server(monkeypatch: pytest.MonkeyPatc
 
 
 async def test_journal_waits_for_starting_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.journal.postgres.JOURNAL_CONNECT_MS_MAX", 60_000)
+    monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_CONNECT_MS_MAX", 60_000)
     with PostgresServer() as server:
         server.stop()
         opening = asyncio.ensure_future(PostgresJournal.open(server.place("early")))
@@ -177,7 +177,7 @@ async def test_journal_waits_for_starting_server(monkeypatch: pytest.MonkeyPatch
 
 
 def test_unreachable_server_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.journal.postgres.JOURNAL_CONNECT_MS_MAX", 300)
+    monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_CONNECT_MS_MAX", 300)
     port = free_port()
     place = JournalPlace(
         kind=JournalKind.POSTGRES, servers=(f"postgresql://weft@127.0.0.1:{port}/postgres",), shown=f"127.0.0.1:{port}"
@@ -217,8 +217,8 @@ async def test_lost_append_differs_from_other_writers_batch(postgres_server: Pos
 
 
 async def test_stopped_server_does_not_delay_past_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.journal.postgres.REQUEST_MS_MAX", 1_000)
-    monkeypatch.setattr("weft.journal.postgres.JOURNAL_APPEND_MS_MAX", 1_000)
+    monkeypatch.setattr("weft.ledger.journal.postgres.REQUEST_MS_MAX", 1_000)
+    monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_APPEND_MS_MAX", 1_000)
     with PostgresServer() as server:
         async with closing(await PostgresJournal.open(server.place("frozen"))) as journal:
             await append_all(journal, last=2)
@@ -261,7 +261,7 @@ async def test_timed_out_request_gives_up_its_connection(
 ) -> None:
     async with closing(await PostgresJournal.open(postgres_server.place("slow"))) as journal:
         await append_all(journal, last=3)
-        monkeypatch.setattr("weft.journal.postgres.REQUEST_MS_MAX", 300)
+        monkeypatch.setattr("weft.ledger.journal.postgres.REQUEST_MS_MAX", 300)
         connection = await asyncpg.connect(postgres_server.url)
         holding = connection.transaction()
         await holding.start()
@@ -315,9 +315,9 @@ async def test_read_is_limited_in_size(postgres_server: PostgresServer, monkeypa
     async with closing(await PostgresJournal.open(postgres_server.place("wide"))) as journal:
         await append_all(journal, last=8)
         limit_bytes = sum(len(sealed.body) for sealed in LOG[:3]) - 1
-        monkeypatch.setattr("weft.journal.postgres.JOURNAL_READ_BYTES_MAX", limit_bytes)
+        monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_READ_BYTES_MAX", limit_bytes)
         assert list(await journal.read(Position(0), 100)) == LOG[:3]
-        monkeypatch.setattr("weft.journal.postgres.JOURNAL_READ_BYTES_MAX", 1)
+        monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_READ_BYTES_MAX", 1)
         found: list[Any] = []
         while run := await journal.read(Position(len(found)), 100):
             assert len(run) == 1
@@ -330,7 +330,7 @@ async def test_read_is_limited_in_size(postgres_server: PostgresServer, monkeypa
 
 
 async def test_interrupted_trim_continues(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.journal.postgres._TRIM_AT_ONCE", 2)
+    monkeypatch.setattr("weft.ledger.journal.postgres._TRIM_AT_ONCE", 2)
     async with closing(await PostgresJournal.open(postgres_server.place("parts"))) as journal:
         await append_all(journal, last=9)
         # The state after an interrupted trim: the tail says six, but the rows are still there.

@@ -11,8 +11,8 @@ from nats.js.errors import BadRequestError
 
 from harness.journal_servers import NatsServer, PostgresServer, find_postgres
 from tests.journal.test_postgres import LOG, append_all, execute
-from weft.journal import open_shared_journal
-from weft.journal.postgres import PostgresJournal
+from weft.ledger.journal import open_shared_journal
+from weft.ledger.journal.postgres import PostgresJournal
 from weft.model.errors import JournalFailed, Misconfigured
 from weft.model.ids import Position
 from weft.model.journal_address import parse_journal
@@ -67,7 +67,7 @@ async def test_postgres_backup_is_restored_beside_a_follower(postgres_server: Po
 async def test_postgres_sessions_stop_waiting_for_a_lock(
     postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("weft.journal.postgres.REQUEST_MS_MAX", 60_000)
+    monkeypatch.setattr("weft.ledger.journal.postgres.REQUEST_MS_MAX", 60_000)
     async with (
         closing(await PostgresJournal.open(postgres_server.place("locked"))) as journal,
         closing(await asyncpg.connect(postgres_server.url)) as administrator,

@@ -7,11 +7,11 @@ import pytest
 
 from harness.core import CoreHarness, register_node
 from tests.availability.test_log_assembly import KEY, blobs_of, rebuild
-from weft.core.replay import TERMS_REMEMBERED_MAX
-from weft.core.snapshot import describe, parse_snapshot, restore, snapshot_bytes
-from weft.core.state import state_digest
-from weft.journal.snapshot_lineage import Doubt
-from weft.journal.snapshot_store import seal_snapshot
+from weft.ledger.core.replay import TERMS_REMEMBERED_MAX
+from weft.ledger.core.snapshot import describe, parse_snapshot, restore, snapshot_bytes
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal.snapshot_lineage import Doubt
+from weft.ledger.journal.snapshot_store import seal_snapshot
 from weft.model.commands import OpenTerm
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import JournalDamaged
@@ -154,7 +154,7 @@ def test_two_snapshots_at_one_position_are_told_apart() -> None:
 
 
 def test_incomplete_snapshot_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.journal.snapshot_store.SNAPSHOT_PIECE_BYTES", 512)
+    monkeypatch.setattr("weft.ledger.journal.snapshot_store.SNAPSHOT_PIECE_BYTES", 512)
     pieces = pieces_of(branch("only", terms=3))
     assert len(pieces) > 2
     with pytest.raises(JournalDamaged, match="no part of this cluster's log"):

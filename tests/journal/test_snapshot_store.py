@@ -10,12 +10,12 @@ import pytest
 
 from harness.core import CoreHarness, register_node
 from harness.fakes import SECRET
-from weft.core.snapshot import describe, restore, snapshot_bytes
-from weft.core.state import state_digest
-from weft.journal.envelope import unwrap
-from weft.journal.snapshot_store import SnapshotFolder, join_pieces, seal_snapshot, unseal_snapshot
+from weft.ledger.core.snapshot import describe, restore, snapshot_bytes
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal.envelope import unwrap
+from weft.ledger.journal.snapshot_store import SnapshotFolder, join_pieces, seal_snapshot, unseal_snapshot
 from weft.model.errors import SnapshotDamaged, SnapshotFailed
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
 CORE = CoreHarness.with_cluster(*(register_node(str(number)) for number in range(50)))
@@ -34,7 +34,7 @@ def folder(path: Path) -> SnapshotFolder:
 @pytest.fixture
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make pieces so small that every snapshot has several."""
-    monkeypatch.setattr("weft.journal.snapshot_store.SNAPSHOT_PIECE_BYTES", 1_000)
+    monkeypatch.setattr("weft.ledger.journal.snapshot_store.SNAPSHOT_PIECE_BYTES", 1_000)
 
 
 def test_snapshot_is_read_back(tmp_path: Path, small_pieces: None) -> None:

@@ -9,18 +9,18 @@ import pytest
 
 from harness.core import CoreHarness, append_all, register_node
 from harness.fakes import KEYRING, SECRET
-from weft.availability.notes import Notes
 from weft.coordinator.recovery.rebuild import Restored
 from weft.coordinator.recovery.salvage import salvage_journal
-from weft.core.snapshot import describe
-from weft.journal import SqliteJournal
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.tail_note import Tail, TailNote, read_tail
+from weft.ledger.availability.notes import Notes
+from weft.ledger.core.snapshot import describe
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.tail_note import Tail, TailNote, read_tail
 from weft.model.batch import SealedBatch
 from weft.model.digest_encoding import Digest
 from weft.model.errors import JournalDamaged, PendingFailed
 from weft.model.ids import Position
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.closing import closing
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)

@@ -24,9 +24,10 @@ import weft
 from harness.servers import Server
 from tests.rust_libraries import built_library
 from weft.cli.__main__ import weft as command_line
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node
+from weft.cli.demo.cluster import DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.ports import PortBlock
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 from weft.model.errors import WeftError
 
 UNENCRYPTED = {"WEFT_ENCRYPTION": "off"}

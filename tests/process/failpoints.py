@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
-from weft.availability.layer import Layer, Receipt
-from weft.availability.wrapped_layer import WrappedLayer
-from weft.journal import Journal
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.availability.layer import Layer, Receipt
+from weft.ledger.availability.wrapped_layer import WrappedLayer
+from weft.ledger.journal import Journal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.batch import SealedBatch
 from weft.model.ids import Position
-from weft.receipts import SigningKey
+from weft.model.signing_keys import SigningKey
 
 _WRITES: Final = ("append", "trim", "write", "name", "sync", "remove")
 STEPS: Final = tuple(f"{verb}.{when}" for verb in _WRITES for when in ("before", "after"))

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 from tests.process.ordinary_user import HOME, as_ordinary_user
-from weft.cli.demo.cluster import OWN_SETTINGS
+from weft.config.cluster_variables import OWN_SETTINGS
 
 # Runs a command natively, and then with LOCAL_MIB or half of its peak memory local. The user has their own cluster.
 _BOTH = """

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import weft
 from harness.waiting import wait_until
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
-from weft.core.silent_nodes import NODE_LOST_MS
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.ledger.core.silent_nodes import NODE_LOST_MS
 
 # Every condition of these tests holds in a second or two; exceeding this means a defect.
 DEADLINE_S = 40.0

@@ -20,8 +20,9 @@ from pathlib import Path
 import weft
 from harness.waiting import wait_until
 from tests.availability.celestia_questions import RECORDED, ask_all
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 
 URL = "http://127.0.0.1:26658"
 DEADLINE_S = 300

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from harness.core import CoreHarness, register_node, replay
-from weft.core.state import state_digest
+from weft.ledger.core.state import state_digest
 from weft.model.commands import (
     AdmitBeat,
     Command,

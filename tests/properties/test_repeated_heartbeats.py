@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.api_client import ApiClient, running_coordinator
 from weft.api.engine_nodes import PoolBody
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
-from weft.core.silent_nodes import NODE_LOST_MS
+from weft.ledger.core.silent_nodes import NODE_LOST_MS
 from weft.model.node import Node
 
 INCARNATIONS = st.sampled_from([1, 2])

@@ -27,7 +27,7 @@ import pytest
 
 from tests.api_client import ApiClient, FakeLender, running_coordinator
 from tests.coordinator.stores import StoreNode
-from weft.journal import MemoryJournal
+from weft.ledger.journal import MemoryJournal
 
 SCRIPTS = sorted((Path(__file__).parent / "stories").glob("*.txt"))
 STEPS = 8

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from tests.api_client import ApiClient, FakeLender, running_coordinator
+from weft.api.server import app
 from weft.model.stripes import STRIPE_BYTES
-from weft.serve import app
-from weft.telemetry import REPEATED_MAX
+from weft.runtime.telemetry import REPEATED_MAX
 
 
 async def test_deeply_nested_json_is_refused(client: ApiClient) -> None:

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
+from weft.api.server import connection, held_bytes, server
+from weft.api.server.connection import HEAD_BYTES_MAX
+from weft.api.server.server import HttpServer, bind
 from weft.coordinator.tls_context import server_context
 from weft.dataplane.encryption import coordinator_authority
-from weft.serve import connection, held_bytes, server
-from weft.serve.connection import HEAD_BYTES_MAX
-from weft.serve.server import HttpServer, bind
 
 ANSWER_BYTES = 32 << 20
 WAIT = b"GET /wait HTTP/1.1\r\nhost: x\r\n\r\n"

@@ -3,9 +3,9 @@
 import pytest
 
 from tests.api_client import running_coordinator
+from weft.api.server import CrossOriginGuard
 from weft.config import own_names
 from weft.model.errors import CrossOrigin, UnsupportedMedia
-from weft.serve import CrossOriginGuard
 
 GUARD = CrossOriginGuard(own_names("weft.example"))
 JSON = "application/json"

@@ -6,8 +6,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 import pytest
 
+from weft.api.server.request import decode_body, decode_query
 from weft.model.errors import InvalidField
-from weft.serve.request import decode_body, decode_query
 
 
 class Colour(StrEnum):

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
+from weft.api.server.request import read_body
 from weft.model.errors import BodyTooLarge, Disconnected, TimedOut
-from weft.serve.request import read_body
 
 
 def parts_of(*parts: bytes) -> list[dict[str, Any]]:

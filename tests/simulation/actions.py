@@ -13,8 +13,8 @@ from tests.simulation.borrower import Borrower
 from tests.simulation.region_use import Contents
 from tests.simulation.tenant import Tenant
 from tests.simulation.watcher import Watcher
-from weft.coordinator_client.flow import Flow
-from weft.core.region import USABLE_STATES
+from weft.api.client.flow import Flow
+from weft.ledger.core.region import USABLE_STATES
 from weft.model.object import ObjectHash
 from weft.model.stripes import STRIPE_BYTES
 from weft.testing.cluster import Cluster, question, questions

@@ -19,22 +19,22 @@ from weft import config
 from weft.agent.node import Agent
 from weft.agent.node_keyring import NodeKeyring
 from weft.agent.status_log import StatusLog
+from weft.api.client.call import as_request, build_call, parse
+from weft.api.client.failover import Failover
+from weft.api.client.interfaces import Request, Response
 from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, ROLE_HEADER
+from weft.api.rotation.keeper import KeyringKeeper
+from weft.api.server.asgi import ASGIApp
+from weft.config.machine_key import public_machine_key, read_machine_key
 from weft.coordinator.app import Coordinator
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.keyring_task import KeyringTask
-from weft.coordinator_client.call import as_request, build_call, parse
-from weft.coordinator_client.failover import Failover
-from weft.coordinator_client.interfaces import Request, Response
-from weft.keys.keeper import KeyringKeeper
-from weft.keys.machine_key import public_machine_key, read_machine_key
 from weft.model.errors import WeftError
 from weft.model.grant import http_token
 from weft.model.ids import NodeId
 from weft.model.keyring import Keyring
 from weft.model.stripes import STRIPE_BYTES
-from weft.serve.asgi import ASGIApp
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 from weft.testing.journal_server import JournalServer, SharedDiskJournal
 from weft.testing.lender_machine import SimulatedMachine
 from weft.testing.loop import SimulatedLoop

@@ -24,17 +24,17 @@ from typing import Any, Final, TextIO
 
 from tests.simulation.administered_machine import AdministeredMachine, Version
 from weft import config
-from weft.cli.failure import CommandFailed
-from weft.cli.secret.rotation import Rotator, plan_rotation, settled_status
+from weft.api.client.interfaces import Request, Response
 from weft.cli.status import read_status
 from weft.client import Client, Cluster
-from weft.coordinator_client.interfaces import Request, Response
-from weft.core.access import keys_of
-from weft.keys.machine_key import KEY_FILE, read_machine_key
+from weft.config.machine_key import KEY_FILE, read_machine_key
+from weft.ledger.core.access import keys_of
+from weft.machine.rotation.phases import Rotator, plan_rotation, settled_status
 from weft.model.access import fingerprint
 from weft.model.errors import JournalFailed, NodeBanned, WeftError
 from weft.model.ids import NodeId
 from weft.model.keyring import RANDOM_BYTES, Phase
+from weft.runtime.command_failed import CommandFailed
 from weft.testing.cluster import _SCRATCH
 from weft.testing.journal_server import JOURNAL, JournalServer
 from weft.testing.loop import SimulatedLoop

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from tests.simulation.observer import ObservedCluster
 from tests.simulation.region_use import Contents, RegionUse
+from weft.api.client.flow import Flow, run_async
 from weft.api.objects import ObjectTargets
 from weft.api.regions import AttachmentOpenedBody, RegionInfo
-from weft.coordinator_client.flow import Flow, run_async
 from weft.model.errors import WeftError
 from weft.model.object import ObjectHash
 from weft.testing.cluster import questions

@@ -17,11 +17,11 @@ from weft.coordinator.app import Coordinator
 from weft.coordinator.committee.ballots import Ballot
 from weft.coordinator.committee.proposer import Outcome
 from weft.coordinator.writer.writer import internal_cause
+from weft.ledger.receipts.verification import check_signature, check_signers, tree_of
 from weft.model.commands import RequestReceipt
 from weft.model.errors import WeftError
 from weft.model.ids import ClusterId
 from weft.model.receipt import Claim, Committee, Statement, workload_id
-from weft.receipts.verification import check_signature, check_signers, tree_of
 from weft.testing.network import CALM, Weather
 
 STEPS = 60

@@ -12,10 +12,10 @@ import msgspec
 
 from weft.api.placement import JobPlaced
 from weft.coordinator.app import Coordinator
-from weft.coordinator.scheduling.placement_nodes import can_store
+from weft.coordinator.liveness.placement_nodes import can_store
 from weft.coordinator.scheduling.session_slots import Job, Jobs
-from weft.core.engine_choice import Candidate, JobNeeds
-from weft.core.state import Draft
+from weft.ledger.core.engine_choice import Candidate, JobNeeds
+from weft.ledger.core.state import Draft
 from weft.model.engine_pool import PoolKey, Seat
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeLost, NodeRemoved
 from weft.model.ids import NodeId, PlacementId

@@ -10,10 +10,10 @@ from typing import Final
 
 from tests.simulation.observer import ObservedCluster
 from tests.simulation.watcher import Seen, Watcher
-from weft.availability.layer import commit_to
-from weft.core.replay import follow
-from weft.core.state import State, state_digest
-from weft.journal.envelope import Kind, wrap
+from weft.ledger.availability.layer import commit_to
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import State, state_digest
+from weft.ledger.journal.envelope import Kind, wrap
 from weft.model.attachment import Mode
 from weft.model.batch import Batch, unseal
 from weft.model.ids import Position

@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 
 from tests.simulation.dispatch import Dispatches
+from weft.api.client.interfaces import Response
 from weft.api.placement import JobPlaced
-from weft.coordinator_client.interfaces import Response
-from weft.core.holdings import target_extents
+from weft.ledger.core.holdings import target_extents
 from weft.model.ids import AttachmentId, NodeId
 from weft.model.node import NodeStatus
 from weft.model.object import REPLICA_COUNT, ObjectHash

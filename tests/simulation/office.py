@@ -13,7 +13,7 @@ from tests.simulation.borrower import Borrower
 from tests.simulation.observer import ObservedCluster
 from tests.simulation.region_use import Contents
 from weft.coordinator.app import Limits
-from weft.core.state import State
+from weft.ledger.core.state import State
 from weft.model.ids import NodeId
 from weft.testing.cluster import questions
 from weft.testing.lender_machine import SimulatedMachine

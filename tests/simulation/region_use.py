@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 
 from tests.simulation.observer import ObservedCluster
+from weft.api.client.flow import Flow
 from weft.api.regions import AttachmentOpenedBody, ExtentInfo, FaultsBody, RegionInfo, ReplicaInfo
 from weft.client.regions.region_layout import first_settled_generation
-from weft.coordinator_client.flow import Flow
 from weft.model.errors import GrantExpired, WeftError
 from weft.testing.cluster import questions
 from weft.testing.extent import PAGES, FlushStep

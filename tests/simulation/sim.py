@@ -27,10 +27,10 @@ from tests.simulation.actions import Actions
 from tests.simulation.chain_actions import ChainActions
 from tests.simulation.invariants import BrokenError, Judge
 from tests.simulation.observer import ObservedCluster
-from weft.core.holdings import target_extents
-from weft.core.replay import follow
-from weft.core.state import State, state_digest
-from weft.journal.envelope import Kind, unwrap
+from weft.ledger.core.holdings import target_extents
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import State, state_digest
+from weft.ledger.journal.envelope import Kind, unwrap
 from weft.model.availability import LayerStanding
 from weft.model.batch import unseal
 from weft.model.errors import JournalDamaged

@@ -6,8 +6,8 @@ job, and the program returns the place, as a client must.
 
 from typing import Any
 
+from weft.api.client.flow import run_async
 from weft.api.placement import JobPlaced
-from weft.coordinator_client.flow import run_async
 from weft.model.errors import WeftError, WorkerReset
 from weft.testing.cluster import Cluster, question
 from weft.testing.coordinator_machine import PLACE

@@ -9,8 +9,8 @@ from collections import Counter
 import pytest
 
 from tests.simulation.administration import ViolationError, run_seed
-from weft.cli.machines import Machine
 from weft.coordinator.handlers.secret import SecretHandlers
+from weft.machine.rotation.machines import Machine
 
 SEEDS_MAX = 40
 
@@ -31,20 +31,20 @@ def test_access_and_status_are_right_among_faults() -> None:
 
 
 def test_removal_by_name_alone_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.core.node.names_of", lambda *_: {})
+    monkeypatch.setattr("weft.ledger.core.node.names_of", lambda *_: {})
     monkeypatch.setattr(Machine, "removed", [])
     monkeypatch.setattr(SecretHandlers, "_may_receive", lambda *_: True)
     assert detects("has a removed key", 2)
 
 
 def test_secret_for_every_holder_of_a_key_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.cli.secret.recipients._refuse_clones", lambda *_: None)
+    monkeypatch.setattr("weft.machine.rotation.recipients._refuse_clones", lambda *_: None)
     monkeypatch.setattr(SecretHandlers, "_may_receive", lambda *_: True)
     assert detects("was not listed", 13)
 
 
 def test_skipping_a_silent_machine_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.cli.secret.recipients._absent", lambda *_, **__: set())
+    monkeypatch.setattr("weft.machine.rotation.recipients._absent", lambda *_, **__: set())
     assert detects("locked out without a refusal", 21)
 
 

@@ -11,17 +11,17 @@ import pytest
 
 from tests.simulation.sim import Simulation, SimulationFailedError
 from weft.agent.extent_plan import Holdings
-from weft.availability.cursors import Cursors
-from weft.availability.shipping import Shipping
 from weft.coordinator.handlers.events import EventHandlers
+from weft.coordinator.liveness.placement_nodes import Roster
 from weft.coordinator.liveness.sweep import Sweep
-from weft.coordinator.scheduling import object_repair as repair
-from weft.coordinator.scheduling.placement_nodes import Roster
+from weft.coordinator.repair import object_repair as repair
 from weft.coordinator.scheduling.ready_engines import Bindings
 from weft.coordinator.scheduling.session_slots import Jobs
 from weft.coordinator.writer.idempotency import RepeatWindow
 from weft.coordinator.writer.leader_election import LeaderElection
-from weft.core import attachment, dispatch, holdings, region
+from weft.ledger.availability.cursors import Cursors
+from weft.ledger.availability.shipping import Shipping
+from weft.ledger.core import attachment, dispatch, holdings, region
 from weft.model import events
 from weft.model.availability import Role
 from weft.model.ids import Position

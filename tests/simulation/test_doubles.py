@@ -5,8 +5,8 @@ import random
 
 import pytest
 
+from weft.api.client.interfaces import Request
 from weft.coordinator.app import Coordinator
-from weft.coordinator_client.interfaces import Request
 from weft.model.attachment import Mode, Right
 from weft.model.errors import Disconnected, ExtentLost, StaleGeneration, TimedOut, Unreachable, WeftError
 from weft.model.grant import Grant, grant_key, mint

@@ -14,10 +14,10 @@ import pytest
 
 from harness.core import register_node
 from tests.availability.lab import ALL, INTERVAL_MS, KEY, POLICY, Lab, live
-from weft.availability.layer import LayerHealth
-from weft.core.replay import follow
-from weft.core.state import State, state_digest
-from weft.journal.envelope import Kind, unwrap
+from weft.ledger.availability.layer import LayerHealth
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import State, state_digest
+from weft.ledger.journal.envelope import Kind, unwrap
 from weft.model.availability import LayerStanding, ReconcilePolicy, Role
 from weft.model.batch import SealedBatch, unseal
 from weft.model.commands import Command, DrainNode, ResumeNode

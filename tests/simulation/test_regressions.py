@@ -9,6 +9,7 @@ from tests.api_client import FakeLender, running_coordinator
 from tests.simulation.invariants import Judge
 from tests.simulation.observer import ObservedCluster
 from tests.simulation.sim import Simulation
+from weft.api.client.endpoint_list import Directory
 from weft.api.endpoints import EndpointList
 from weft.api.regions import FaultsBody
 from weft.client.regions.region_layout import first_settled_generation
@@ -16,8 +17,7 @@ from weft.coordinator.app import Limits
 from weft.coordinator.handlers.attachments import AttachmentHandlers
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.writer.idempotency import spell_cause
-from weft.coordinator_client.endpoint_list import Directory
-from weft.journal import MemoryJournal
+from weft.ledger.journal import MemoryJournal
 from weft.model.batch import SealedBatch
 from weft.model.commands import RequestReceipt
 from weft.model.ids import Cause, NodeId, Position, RegionName

@@ -21,14 +21,14 @@ from weft.config import read_coordinator_settings
 from weft.coordinator.app import Coordinator, Limits
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
-from weft.journal import SqliteJournal
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import AvailabilityPolicy, ReconcilePolicy, Role
 from weft.model.errors import JournalFailed, WeftError
 from weft.model.ids import Cause, RequestId
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.durable_sqlite import opening
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 from weft.testing.clock import ProcessClock
 from weft.testing.loop import SimulatedLoop
 from weft.testing.pruning import PruningLayer
@@ -164,7 +164,7 @@ async def take_other_branch(week: Week, missing: set[str]) -> None:
 @pytest.fixture(autouse=True)
 def _one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the journal's file be used without its thread: in virtual time there are none."""
-    monkeypatch.setattr("weft.journal.sqlite.opening", lambda path, **_: opening(path, in_one_thread=False))
+    monkeypatch.setattr("weft.ledger.journal.sqlite.opening", lambda path, **_: opening(path, in_one_thread=False))
 
 
 @pytest.fixture(autouse=True)

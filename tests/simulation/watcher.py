@@ -8,8 +8,8 @@ from collections import deque
 
 import msgspec
 
+from weft.api.client.client import AsyncClient
 from weft.api.events import EventInfo
-from weft.coordinator_client.client import AsyncClient
 from weft.model.errors import WeftError
 from weft.testing.cluster import Cluster
 from weft.testing.coordinator_machine import PLACE

@@ -15,8 +15,9 @@ from pathlib import Path
 from tests.suites import processes, system_calls
 from tests.suites.debian_source import run
 from tests.suites.programs import SUITES, Outcomes, Suite
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 BUILD = Path(".build") / "suites"
 LENT_BYTES = 1 << 30

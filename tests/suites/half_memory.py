@@ -14,8 +14,9 @@ import time
 from pathlib import Path
 
 from tests.suites.__main__ import BUILD, LENT_BYTES, SECRET
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 LIMIT_S = 100
 LOCAL_MIB_MIN = 16

@@ -13,7 +13,7 @@ import pytest
 
 from tests.availability.celestia_questions import RECORDED, ask_all
 from tests.availability.stages import NAMESPACE, NODE_SECRET, open_stage
-from weft.availability.layers.celestia.commitment import share_commitment
+from weft.ledger.availability.layers.celestia.commitment import share_commitment
 from weft.testing.celestia import ChainDouble, NodeDouble, mint_token
 
 SECRET = b"secret"

@@ -32,18 +32,18 @@ from weft.agent.restart import Restart
 from weft.agent.settings import NodeSettings, read_settings
 from weft.agent.sleep_watch import Logind
 from weft.agent.status_log import StatusLog
-from weft.client.announced_address import find_host
-from weft.client.open_files_limit import LENDER_FILES, raise_open_files_limit
+from weft.api.client.encryption import CoordinatorEncryption
+from weft.api.client.http import AsyncHttpxHttp
+from weft.api.client.system_clock import AsyncSystemClock
+from weft.client.connection.announced_address import find_host
+from weft.client.connection.security import configure_encryption, configure_tls
 from weft.client.regions.holder_lock import all_abandoned
-from weft.client.security import configure_encryption, configure_tls
-from weft.coordinator_client.encryption import CoordinatorEncryption
-from weft.coordinator_client.http import AsyncHttpxHttp
-from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import measure_memory
 from weft.model.constants import DATA_LOST_STATUS, DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import Misconfigured, WeftError
 from weft.runtime.lending_caps import LendingCaps
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
+from weft.runtime.open_files_limit import LENDER_FILES, raise_open_files_limit
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.private_process import forbid_core_dumps
 from weft.runtime.restarting import start_background

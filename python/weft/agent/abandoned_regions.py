@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from weft.agent.heartbeats import FlowRunner
+from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.interfaces import AsyncClock
 from weft.client.regions.temporary_regions import end_abandoned
-from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.errors import WeftError
 
 _LOOK_S: Final = 2.0

@@ -9,11 +9,11 @@ import msgspec
 from weft.agent.cloud_settings import CloudSettings
 from weft.agent.gpu_meter import GpuReading
 from weft.agent.pool_report import PoolReport, PoolReporter
+from weft.api.client.interfaces import AsyncClock
 from weft.api.engine_nodes import pool_to_body
-from weft.coordinator_client.interfaces import AsyncClock
-from weft.engine_files import EnginePools, HandoffDirectory, HandoffFile, process_is_alive
-from weft.engine_health import EngineHealth
 from weft.model.engine_pool import PoolSnapshot
+from weft.runtime.engines.handoff_files import EnginePools, HandoffDirectory, HandoffFile, process_is_alive
+from weft.runtime.engines.health import EngineHealth
 
 _VRAM_STEP: Final = 64 << 20
 """The precision of reported GPU memory: far less than any model needs."""

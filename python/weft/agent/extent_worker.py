@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from weft.agent.extent_plan import ExtentKey, Fence, Fill, Holdings, RaiseGeneration, Reserve
 from weft.agent.memory_server import Memory
 from weft.agent.status_log import StatusLog
-from weft.coordinator_client.interfaces import AsyncClock
+from weft.api.client.interfaces import AsyncClock
 from weft.model.constants import ERROR_LENGTH_MAX
 from weft.model.errors import ExtentLost, UnknownHandle, WeftError
 from weft.model.ids import RegionId

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from weft.coordinator_client.interfaces import AsyncHttp, Request, Response
+from weft.api.client.interfaces import AsyncHttp, Request, Response
 from weft.model.errors import TimedOut, Unreachable
 
 

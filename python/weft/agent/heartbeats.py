@@ -24,6 +24,10 @@ from weft.agent.objects.worker import ObjectWorker
 from weft.agent.pool_report import PoolReport
 from weft.agent.rtt_probe import RttProbe
 from weft.agent.rtt_schedule import Measured
+from weft.api.client.coordinator_api import CoordinatorApi, addresses, endpoint_records
+from weft.api.client.endpoint_list import Directory
+from weft.api.client.flow import Flow, run_async
+from weft.api.client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.api.endpoints import EndpointList
 from weft.api.fields import copy_fields
 from weft.api.heartbeat import (
@@ -43,10 +47,6 @@ from weft.api.heartbeat import (
 )
 from weft.api.nodes import StatsBody
 from weft.config import join_address
-from weft.coordinator_client.coordinator_api import CoordinatorApi, addresses, endpoint_records
-from weft.coordinator_client.endpoint_list import Directory
-from weft.coordinator_client.flow import Flow, run_async
-from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.dataplane import TransportReport
 from weft.model.array import HOLDS_ARRAYS
 from weft.model.cache import CacheCounts

@@ -9,12 +9,12 @@ import contextlib
 from weft import __version__
 from weft.agent.cloud_settings import CloudSettings
 from weft.agent.settings import NodeSettings
+from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.flow import Flow
 from weft.api.cluster import ClusterInfo
 from weft.api.engine_nodes import CapabilitiesBody, GpuBody, RegistrationBody
 from weft.api.heartbeat import BeatBody, Observations
 from weft.api.nodes import NodeBody
-from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.flow import Flow
 from weft.dataplane import RdmaRecord
 from weft.model.errors import ClusterExists, ClusterNotFound, NodeExists, NotFound
 from weft.model.ids import Incarnation, spell_incarnation

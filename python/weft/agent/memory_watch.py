@@ -14,8 +14,8 @@ from weft.agent.memory_offer import MemoryOffer, MemoryReading, automatic_share
 from weft.agent.memory_server import Memory
 from weft.agent.sleep_watch import PowerState
 from weft.agent.status_log import StatusLog
+from weft.api.client.interfaces import AsyncClock
 from weft.api.heartbeat import Lending
-from weft.coordinator_client.interfaces import AsyncClock
 from weft.dataplane.lender import Lender
 from weft.dataplane.machine import measure_memory, measure_stalls
 from weft.model.sizes import format_size

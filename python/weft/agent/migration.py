@@ -6,7 +6,7 @@ from weft.agent.extent_plan import Holdings
 from weft.agent.heartbeats import HeartbeatSender
 from weft.agent.memory_server import Memory
 from weft.agent.status_log import StatusLog
-from weft.coordinator_client.interfaces import AsyncClock
+from weft.api.client.interfaces import AsyncClock
 from weft.model.constants import MIGRATION_S_MAX
 from weft.model.sizes import format_size
 from weft.runtime.waiting import wait_for_first

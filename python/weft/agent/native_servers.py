@@ -13,8 +13,8 @@ from weft.agent.objects.changed_hostname import adopt
 from weft.agent.objects.service import NativeStock
 from weft.agent.objects.store import Store
 from weft.agent.settings import NodeSettings
-from weft.client.local_nodes import mark_local_node
-from weft.client.security import rdma_choice
+from weft.client.connection.local_nodes import mark_local_node
+from weft.client.connection.security import rdma_choice
 from weft.dataplane import Lender, RdmaRecord, prepare_rdma
 from weft.model.errors import Misconfigured, NotSupported, WeftError
 from weft.runtime.presence import Presence

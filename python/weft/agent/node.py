@@ -32,11 +32,11 @@ from weft.agent.rtt_probe import RttProbe
 from weft.agent.settings import NodeSettings
 from weft.agent.sleep_watch import PowerState, watch_sleep
 from weft.agent.status_log import StatusLog
-from weft.client.announced_address import ADDRESS_CHECK_MS
+from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.flow import Flow
+from weft.api.client.interfaces import AsyncClock, AsyncHttp, Chance
+from weft.client.connection.announced_address import ADDRESS_CHECK_MS
 from weft.config import join_address
-from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.flow import Flow
-from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.dataplane import RdmaRecord
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
 from weft.model.constants import DRAIN_MS_MAX, WAIT_MS_MAX

@@ -5,10 +5,10 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from weft import config
-from weft.coordinator_client.own_actor import own_actor
+from weft.api.client.own_actor import own_actor
+from weft.api.rotation.keeper import KeyringKeeper, Send
+from weft.config.machine_key import open_machine_key, public_machine_key
 from weft.dataplane.encryption import update_keyring
-from weft.keys.keeper import KeyringKeeper, Send
-from weft.keys.machine_key import open_machine_key, public_machine_key
 from weft.model.errors import Misconfigured, NotFound, WeftError
 from weft.model.ids import NodeId
 from weft.model.keyring import Keyring

@@ -8,8 +8,8 @@ from typing import Final
 from weft.agent.memory_server import Memory
 from weft.agent.rtt_schedule import PeerAddress, Peers
 from weft.agent.status_log import StatusLog
+from weft.api.client.interfaces import AsyncClock
 from weft.api.heartbeat import HANDSHAKE_FAILED
-from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.constants import ERROR_LENGTH_MAX
 from weft.model.errors import RefusedByPeer, WeftError
 from weft.model.ids import NodeId

@@ -10,7 +10,7 @@ from weft.agent.cloud_settings import CloudSettings, coordinator_of, name_of, re
 from weft.agent.gpu_meter import GpuReading
 from weft.agent.memory_offer import automatic_share
 from weft.agent.objects.worker import SCRUB_BYTES_PER_S, SCRUB_EVERY_MS
-from weft.client.announced_address import choose_addresses
+from weft.client.connection.announced_address import choose_addresses
 from weft.config.machine import parse_node_name
 from weft.dataplane import MachineMemory
 from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST

@@ -17,7 +17,7 @@ from jeepney.io.blocking import open_dbus_connection
 from weft.agent.extent_plan import Holdings
 from weft.agent.heartbeats import HeartbeatSender
 from weft.agent.status_log import StatusLog
-from weft.coordinator_client.interfaces import AsyncClock
+from weft.api.client.interfaces import AsyncClock
 from weft.model.sizes import format_size
 from weft.runtime.waiting import wait_for_first
 

@@ -1,1 +1,1 @@
-"""The HTTP API as data: for each subject its routes, its JSON, and how that becomes commands; and the errors."""
+"""The HTTP API. These files have each subject's routes and JSON; `server` serves them, and `client` calls them."""

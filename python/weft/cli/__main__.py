@@ -22,12 +22,12 @@ _MODULES: Final = {
     "coordinator": "weft.cli.servers:coordinator",
     "demo": "weft.cli.demo.command:demo",
     "doctor": "weft.cli.doctor.command:doctor",
-    "down": "weft.cli.up.command:down",
+    "down": "weft.cli.up:down",
     "encryption": "weft.cli.encryption:encryption",
     "events": "weft.cli.events:events",
     "get": "weft.cli.object:get",
     "guest": "weft.cli.guest.command:guest",
-    "job": "weft.cli.job.command:job",
+    "job": "weft.cli.job:job",
     "join": "weft.cli.join:join",
     "ledger": "weft.cli.ledger:ledger",
     "load": "weft.cli.load:load",
@@ -38,16 +38,16 @@ _MODULES: Final = {
     "put": "weft.cli.object:put",
     "receipt": "weft.cli.receipt:receipt",
     "region": "weft.cli.region_data:region",
-    "run": "weft.cli.run.command:run",
+    "run": "weft.cli.run:run",
     "save": "weft.cli.load:save",
     "schedule": "weft.cli.placement:schedule",
-    "secret": "weft.cli.secret.command:secret",
+    "secret": "weft.cli.secret:secret",
     "service": "weft.cli.service:service",
     "status": "weft.cli.status:status",
     "tls": "weft.cli.tls:tls",
     "top": "weft.cli.top:top",
     "ui": "weft.cli.ui:ui",
-    "up": "weft.cli.up.command:up",
+    "up": "weft.cli.up:up",
     "witness": "weft.cli.servers:witness",
 }
 _SECTIONS: Final = {
@@ -115,7 +115,7 @@ def main() -> None:
 
 def _run_as_wrapper() -> None:
     """`weft run` starts under the limits of its program, which even its imports may exceed."""
-    from weft.cli.run.system_failures import explaining_system_failures
+    from weft.jobs.diagnostics.system_failures import explaining_system_failures
     from weft.runtime.start_state import prepare_wrapper
 
     prepare_wrapper()

@@ -7,9 +7,10 @@ from rich.table import Table
 
 from weft.cli.connection import json_option, with_client, with_cluster
 from weft.cli.lazy_group import LazyGroup
-from weft.cli.output import console, format_count, new_table, print_json
+from weft.cli.output import console, new_table, print_json
 from weft.client import CacheSummary, Client, Cluster
 from weft.model.sizes import format_size, parse_size
+from weft.model.wording import format_count
 
 
 @click.group(

@@ -9,17 +9,18 @@ import click
 
 from weft import config
 from weft.api.chain import complaint_message
-from weft.cli.failure import CommandFailed, failures_as_sentences
-from weft.cli.output import format_count
-from weft.cli.up.chain_member import run_offline
-from weft.cli.up.lock import running_pid
-from weft.cli.up.restarting import request_coordinator
+from weft.cli.failure import failures_as_sentences
 from weft.client import Client
 from weft.config.addresses import check_host
 from weft.config.chain import spell_member, stored_chain
+from weft.config.machine_key import open_machine_key, read_machine_key
 from weft.dataplane.own_address import own_address
-from weft.keys.machine_key import open_machine_key, read_machine_key
+from weft.machine.chain_member import run_offline
+from weft.machine.lock import running_pid
+from weft.machine.restarting import request_coordinator
 from weft.model.chain import ENGINE_PORT, Chain
+from weft.model.wording import format_count
+from weft.runtime.command_failed import CommandFailed
 
 _PORT: Final = click.IntRange(1, 65_535)
 _REPLACE_S: Final = 20.0

@@ -1,6 +1,5 @@
 """Options and connections that all commands for the coordinator share."""
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from difflib import get_close_matches
@@ -10,13 +9,14 @@ from typing import Any
 import click
 from click.exceptions import Exit
 
-from weft import config
-from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.failure import failures_as_sentences
 from weft.client import Client, Cluster
 from weft.client import connect as connect_to
+from weft.client.connection.command_timeout import PATIENCE_S, patience_for
 from weft.model.errors import ClusterNotFound, NodeNotFound
 from weft.model.region import REGION_REPLICAS_MAX
 from weft.model.url_redaction import redact
+from weft.runtime.command_failed import CommandFailed
 
 coordinator_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--coordinator",
@@ -38,16 +38,6 @@ named_replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = clic
     type=click.IntRange(min=1, max=REGION_REPLICAS_MAX),
     help="Store it on this many machines; by default WEFT_REPLICAS, or 2 once the pool has two machines.",
 )
-
-# Long enough for a coordinator that is just starting, and short enough for a person who waits.
-PATIENCE_S = 2.0
-_FAILOVER_S = 15.0
-
-
-def patience_for(coordinator: str | None) -> float:
-    """How long a command waits for the coordinator. Where there are several, it waits for a failover."""
-    known = config.with_known_coordinators(os.environ, config.coordinator_urls(os.environ, coordinator))
-    return _FAILOVER_S if len(known) > 1 else PATIENCE_S
 
 
 @contextmanager

@@ -1,23 +1,19 @@
 """What `weft mount --source`, `weft cache warm` and `weft job --mount` share: the options of a dataset cache."""
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import partial
+from collections.abc import Callable
 from typing import Any
 
 import click
 
 from weft.cli.connection import coordinator_option
-from weft.cli.failure import CommandFailed, failures_as_sentences
-from weft.cli.output import format_count
-from weft.client import connect
-from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset
-from weft.client.datasets.source_selection import locate
-from weft.client.datasets.url_source import LayeredSource
+from weft.cli.failure import failures_as_sentences
+from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
 from weft.client.datasets.warming import find_files, warm
-from weft.model.errors import WeftError
+from weft.frontends.mount.sources import describe_cause, open_dataset, source_errors
 from weft.model.sizes import format_size
 from weft.model.url_redaction import redact
+from weft.model.wording import format_count
+from weft.runtime.command_failed import CommandFailed
 from weft.runtime.progress import progress_bar
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -42,26 +38,6 @@ immutable_option: Decorator = click.option(
 )
 
 
-def open_dataset(source: str, coordinator: str | None, cache: str, ttl: float, immutable: bool) -> tuple[Dataset, str]:
-    """The dataset of a path or a URL, and that path in it."""
-    located, root = locate(source)
-    if isinstance(located, LayeredSource):
-        advice = "to cache the files below it, put weftcache:: before their URL"
-        click.echo(f"weft: {redact(source)} does not report changes, so it is not shared; {advice}", err=True)
-    return Dataset(located, partial(connect, coordinator), cache=cache, ttl_s=ttl, immutable=immutable), root
-
-
-@contextmanager
-def source_errors(source: str) -> Iterator[None]:
-    """End the command with a message. Each client library of fsspec has errors of its own."""
-    try:
-        yield
-    except WeftError, click.ClickException:
-        raise
-    except Exception as error:
-        raise CommandFailed(f"cannot read {redact(source)}: {_cause(error)}") from None
-
-
 @click.command("warm")
 @click.argument("source")
 @cache_option
@@ -77,7 +53,7 @@ def warm_cache(source: str, cache: str, immutable: bool, threads: int, coordinat
 
     def failed(path: str, error: OSError) -> None:
         if path not in failures:
-            click.echo(f"weft: {redact(path)}: {_cause(error)}", err=True)
+            click.echo(f"weft: {redact(path)}: {describe_cause(error)}", err=True)
         failures.add(path)
 
     with failures_as_sentences(), source_errors(source):
@@ -92,9 +68,3 @@ def warm_cache(source: str, cache: str, immutable: bool, threads: int, coordinat
     click.echo(f"read {count}, {format_size(done_bytes)}; `weft cache list` shows how much is cached")
     if failures:
         raise CommandFailed(f"{format_count(len(failures), 'path')} could not be read")
-
-
-def _cause(error: Exception) -> str:
-    return redact(
-        getattr(error, "strerror", None) or ("No such file" if isinstance(error, FileNotFoundError) else error)
-    )

@@ -12,18 +12,20 @@ import click
 from msgspec import structs
 
 from weft import config
-from weft.cli.connection import PATIENCE_S, end_without_nodes, with_cluster
+from weft.api.client.encryption import ENCRYPTION_HEADER, PROBE
+from weft.api.client.failover import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.api.client.http import SyncHttpxHttp
+from weft.cli.connection import end_without_nodes, with_cluster
 from weft.cli.coordinators import writer_url
-from weft.cli.failure import CommandFailed
-from weft.cli.protection import describe_protection, name_some
+from weft.cli.protection import describe_protection
 from weft.client import Cluster
+from weft.client.connection.command_timeout import PATIENCE_S
 from weft.config.encryption import restored_on_failure
-from weft.coordinator_client.encryption import ENCRYPTION_HEADER, PROBE
-from weft.coordinator_client.failover import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
-from weft.coordinator_client.http import SyncHttpxHttp
 from weft.dataplane.connector import Connector
 from weft.dataplane.encryption import UNENCRYPTED_PEERS_TOPIC
 from weft.model.errors import ClusterNotFound, EndpointNotFound, WeftError
+from weft.model.wording import name_some
+from weft.runtime.command_failed import CommandFailed
 
 _COORDINATOR_S: Final = 10.0
 _NODES_S: Final = 30.0

@@ -14,13 +14,13 @@ from msgspec import structs
 from weft import config
 from weft.cli.connection import with_cluster
 from weft.cli.coordinators import writer_url
-from weft.cli.failure import CommandFailed
-from weft.cli.up.messages import invitation_lines, tls_lines
+from weft.cli.up_messages import invitation_lines, tls_lines
 from weft.client import Cluster
 from weft.config.credentials import SECRET_SOCKET
 from weft.dataplane.own_address import own_address
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.url_redaction import redact
+from weft.runtime.command_failed import CommandFailed
 
 
 @click.command()

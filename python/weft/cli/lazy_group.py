@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import click
 
-from weft.cli.failure import CommandFailed
 from weft.model.shortening import MESSAGE_LENGTH_MAX, shortened
+from weft.runtime.command_failed import CommandFailed
 from weft.runtime.native_core import CoreMissingError, describe_missing_core
 
 __all__ = ["LazyGroup"]

@@ -10,11 +10,11 @@ import click
 from rich.table import Table
 
 from weft.cli.connection import json_option, with_client
-from weft.cli.failure import CommandFailed
 from weft.cli.output import console, new_table, print_json
 from weft.cli.servers import exec_module
 from weft.client import Client
 from weft.model.sizes import format_size
+from weft.runtime.command_failed import CommandFailed
 
 _PAGE = 1_000
 

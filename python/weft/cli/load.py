@@ -6,12 +6,12 @@ from contextlib import contextmanager
 import click
 
 from weft.cli.connection import named_replicas_option, with_cluster
-from weft.cli.failure import CommandFailed
 from weft.client import Cluster
 from weft.client.objects.file_target import own_descriptor
 from weft.model.errors import BadArgument, RegionExists, WeftError
 from weft.model.sizes import format_size
 from weft.model.url_redaction import redact
+from weft.runtime.command_failed import CommandFailed
 
 
 @click.command()

@@ -1,7 +1,5 @@
 """`weft mount`: regions and objects as files, for any program."""
 
-import os
-import shutil
 import signal
 import sys
 import threading
@@ -12,22 +10,22 @@ from typing import Final
 import click
 
 from weft import config
+from weft.api.client.coordinator_api import PATIENCE_S
 from weft.cli.connection import connect, coordinator_option
-from weft.cli.datasets import cache_option, immutable_option, open_dataset, source_errors, ttl_option
-from weft.cli.detach import detach
-from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.datasets import cache_option, immutable_option, ttl_option
+from weft.cli.failure import failures_as_sentences
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
-from weft.client.mount import mount as show_files
-from weft.client.mount import mount_source
-from weft.coordinator_client.coordinator_api import PATIENCE_S
+from weft.frontends.mount import mount as show_files
+from weft.frontends.mount import mount_source
+from weft.frontends.mount.obstacles import find_mount_obstacle
+from weft.frontends.mount.sources import open_dataset, source_errors
 from weft.model.escaping import quote_word
 from weft.model.url_redaction import redact
-from weft.runtime.container import in_container, in_pod
-from weft.runtime.privileges import may_administer, may_setuid_programs_administer
+from weft.runtime.command_failed import CommandFailed
+from weft.runtime.detach import detach
 
 WITHOUT_MOUNT: Final = "fsspec reads cached datasets as `weftcache::URL`, and objects as `weft://NAME`"
 _LOOKED_S = 0.5
-_FUSE: Final = "/dev/fuse"
 
 
 @click.command("mount")
@@ -98,26 +96,3 @@ def mount(
             pass
         if not mounted.unmount():
             raise CommandFailed(f"{folder} is unmounted, but a program still has one of its files open")
-
-
-def find_mount_obstacle() -> str | None:
-    """The first thing that `weft mount` lacks, with its remedy; None if there is none."""
-    is_root = os.geteuid() == 0
-    may_mount = may_administer() if is_root else may_setuid_programs_administer()
-    if in_container() and not (may_mount and os.access(_FUSE, os.F_OK)):
-        if in_pod():
-            return "this pod has no permission to mount; run it as root with `securityContext.privileged: true`"
-        # All flags at once, because each attempt takes a new container.
-        return (
-            f"FUSE mounts are not permitted; start the container with `{'' if is_root else '--user 0 '}--device "
-            f"{_FUSE} --cap-add SYS_ADMIN`, and on a host with AppArmor also `--security-opt apparmor=unconfined`"
-        )
-    if not os.access(_FUSE, os.F_OK):
-        return f"{_FUSE} is missing; as root, run `modprobe fuse`"
-    if not os.access(_FUSE, os.R_OK | os.W_OK):
-        return f"{_FUSE} is not accessible to this user; as root, run `chmod 666 {_FUSE}`, which is its usual mode"
-    if is_root and not may_mount:
-        return "this process has no permission to mount; give it CAP_SYS_ADMIN"
-    if not is_root and shutil.which("fusermount3") is None:
-        return "`fusermount3` is not installed; install the fuse3 package, or run as root"
-    return None

@@ -12,14 +12,14 @@ from rich.table import Table
 from weft import config
 from weft.api.secret import SecretStatus
 from weft.cli.connection import json_option, with_client
-from weft.cli.failure import CommandFailed
-from weft.cli.machines import machines_of, title
-from weft.cli.output import console, format_age, format_count, new_table, print_json
-from weft.cli.protection import name_some
+from weft.cli.output import console, format_age, new_table, print_json
 from weft.cli.state_words import node_state
 from weft.client import Client, NodeMemoryInfo
+from weft.machine.rotation.machines import machines_of, title
 from weft.model.errors import WeftError
 from weft.model.sizes import format_size
+from weft.model.wording import format_count, name_some
+from weft.runtime.command_failed import CommandFailed
 from weft.runtime.progress import progress_bar
 
 _LOOK_S = 0.2

@@ -67,11 +67,6 @@ def new_table(*columns: str, no_wrap: bool = False) -> Table:
     return table
 
 
-def format_count(count: int, noun: str) -> str:
-    """A number with its noun: `format_count(1, "node") == "1 node"`, and "2 nodes"."""
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
-
-
 def format_age(age_ms: int | None) -> str:
     """How long ago a node was last heard."""
     return "never" if age_ms is None else f"{age_ms / 1000:.1f} s ago"

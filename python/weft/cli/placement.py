@@ -4,10 +4,10 @@ import click
 import msgspec
 
 from weft.cli.connection import json_option, with_client
-from weft.cli.failure import CommandFailed
 from weft.cli.output import console, new_table, print_json
 from weft.client import Client
 from weft.model.errors import NoSuitableNode
+from weft.runtime.command_failed import CommandFailed
 
 
 @click.command()

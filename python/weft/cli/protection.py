@@ -1,13 +1,12 @@
 """Says which links of a cluster are encrypted, for `weft status`, `weft doctor` and `weft encryption`."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from msgspec import Struct
 
 from weft.client import ClusterInfo, EndpointInfo
 from weft.dataplane.encryption import is_encrypting
-
-_NAMES_MAX = 5
+from weft.model.wording import name_some
 
 
 class Protection(Struct, frozen=True, kw_only=True):
@@ -53,10 +52,3 @@ def describe_protection(url: str, cluster: ClusterInfo, endpoints: Mapping[str, 
         )
     is_partial = is_encrypting() or "tls" in kinds.values()
     return Protection(summary=f"encryption: {'partly on' if is_partial else 'off'}", gaps=gaps)
-
-
-def name_some(names: Iterable[str]) -> str:
-    """The first few names, and how many more there are."""
-    ordered = sorted(names)
-    more = len(ordered) - _NAMES_MAX
-    return ", ".join(ordered[:_NAMES_MAX]) + (f" and {more} more" if more > 0 else "")

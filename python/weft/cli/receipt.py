@@ -12,7 +12,7 @@ import click
 import msgspec
 
 from weft.cli.connection import json_option, with_client
-from weft.cli.failure import CommandFailed, failures_as_sentences, one_sentence
+from weft.cli.failure import failures_as_sentences, one_sentence
 from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
 from weft.client import Client
@@ -20,6 +20,7 @@ from weft.model.decoding import decode_json
 from weft.model.receipt_file import OptimisticReceipt, SignedReceipt
 from weft.model.text_files import decode_text
 from weft.runtime.bounded_files import read_at_most
+from weft.runtime.command_failed import CommandFailed
 
 WAIT_S_MAX = 30
 _FILE = FilePath(dir_okay=False)
@@ -81,7 +82,7 @@ def verify(file: Path, key: str | None) -> None:
     Verification requires --key, because anyone can create a committee that signs anything. `weft receipt committee`
     lists a cluster's keys.
     """
-    from weft.receipts.verification import verify_receipt
+    from weft.ledger.receipts.verification import verify_receipt
 
     found = _read(file, SignedReceipt)
     with failures_as_sentences():
@@ -108,8 +109,8 @@ def challenge(optimistic: Path, file: Path) -> None:
 
     Works offline.
     """
-    from weft.receipts.optimistic import Verdict
-    from weft.receipts.optimistic import challenge as compare
+    from weft.ledger.receipts.optimistic import Verdict
+    from weft.ledger.receipts.optimistic import challenge as compare
 
     promised = _read(optimistic, OptimisticReceipt)
     with failures_as_sentences():

@@ -7,14 +7,15 @@ import click
 from rich.table import Table
 
 from weft.cli.connection import end_without_nodes, json_option, named_replicas_option, with_cluster
-from weft.cli.failure import CommandFailed
 from weft.cli.lazy_group import LazyGroup
-from weft.cli.output import console, format_count, new_table, print_json
+from weft.cli.output import console, new_table, print_json
 from weft.cli.state_words import region_state, region_title
 from weft.client import AttachmentInfo, Cluster, ExtentInfo, RegionInfo
 from weft.client.regions.deletion import fence_deleted
 from weft.model.errors import RegionInUse
 from weft.model.sizes import format_size
+from weft.model.wording import format_count
+from weft.runtime.command_failed import CommandFailed
 
 _BAR = 20
 # `weft region show` names every machine of a region.

@@ -9,7 +9,6 @@ import click
 
 from weft import config
 from weft.cli.connection import named_replicas_option, with_cluster
-from weft.cli.failure import CommandFailed
 from weft.cli.paths import FilePath
 from weft.cli.region import region
 from weft.client import Cluster, Region
@@ -17,6 +16,7 @@ from weft.client.objects.file_target import Write, own_descriptor, stream_into_p
 from weft.client.regions.unmapped_attachment import attach_unmapped
 from weft.model.array import ArrayDescription
 from weft.model.sizes import format_size
+from weft.runtime.command_failed import CommandFailed
 from weft.runtime.progress import progress_bar
 
 __all__ = ["region"]

@@ -10,8 +10,8 @@ import sys
 
 import click
 
-from weft.cli.failure import CommandFailed
 from weft.cli.lazy_group import LazyGroup
+from weft.runtime.command_failed import CommandFailed
 from weft.runtime.native_core import describe_missing_core, has_core
 
 _PASS_EVERYTHING = {"ignore_unknown_options": True, "allow_extra_args": True, "allow_interspersed_args": False}
@@ -32,7 +32,7 @@ def coordinator(context: click.Context) -> None:
 @click.pass_context
 def witness(context: click.Context) -> None:
     """Run a fallback log replica server: a quorum member (`validator`) or a standalone server (`emergency`)."""
-    exec_module("weft.availability.server", context.args)
+    exec_module("weft.ledger.availability.server", context.args)
 
 
 class _NodeCommand(LazyGroup):

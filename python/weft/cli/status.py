@@ -15,7 +15,7 @@ from weft.cli.cache import cache_table
 from weft.cli.chain_status import describe_margin, member_table, member_troubles
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.coordinators import probed_overview, write_trouble
-from weft.cli.output import console, format_age, format_count, new_table, print_json
+from weft.cli.output import console, format_age, new_table, print_json
 from weft.cli.protection import describe_protection
 from weft.cli.state_words import (
     failed_job_words,
@@ -43,6 +43,7 @@ from weft.config import join_address
 from weft.dataplane.transport_selection import spell
 from weft.model.errors import ClusterNotFound, Failed, NotFound, Unavailable
 from weft.model.sizes import format_size
+from weft.model.wording import format_count
 
 
 class Status(Struct, frozen=True, kw_only=True):

@@ -12,10 +12,9 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from weft.cli.connection import PATIENCE_S, json_option, with_client
+from weft.cli.connection import json_option, with_client
 from weft.cli.keyboard import keyboard
-from weft.cli.output import console, format_count, print_json
-from weft.cli.run.stalls import STALLED_PART_MIN
+from weft.cli.output import console, print_json
 from weft.cli.state_words import failed_job_words, headline, lending_words
 from weft.client import (
     CacheSummary,
@@ -28,9 +27,12 @@ from weft.client import (
     ReceiptsOverview,
     RegionOverview,
 )
+from weft.client.connection.command_timeout import PATIENCE_S
+from weft.jobs.diagnostics.stalls import STALLED_PART_MIN
 from weft.model.errors import WeftError
 from weft.model.region import GUEST_PREFIX
 from weft.model.sizes import format_size
+from weft.model.wording import format_count
 
 _EVERY_S: Final = 1.0
 _COLOURS: Final = {

@@ -6,6 +6,8 @@ Descriptions of clusters, regions and objects are the coordinator's own message 
 import sys
 
 from weft.api.caches import CacheSummary
+from weft.api.client import client
+from weft.api.client.client import AsyncClient, Client
 from weft.api.cluster import ClusterInfo, MemberBody, PeerInfo
 from weft.api.endpoints import EndpointInfo
 from weft.api.events import EventInfo, encode_event
@@ -35,14 +37,13 @@ from weft.api.regions import (
 )
 from weft.client.cache import Cache
 from weft.client.cluster import Cluster, connect
+from weft.client.connection import endpoint
+from weft.client.pager.start_pager import PagerHandle, start_pager
 from weft.client.regions import attachment, region
 from weft.client.regions.attachment import Attachment
 from weft.client.regions.region import Region
-from weft.client.start_pager import PagerHandle, start_pager
-from weft.client.transfers import endpoint, member
+from weft.client.transfers import member
 from weft.client.transfers.member import Member
-from weft.coordinator_client import client
-from weft.coordinator_client.client import AsyncClient, Client
 
 __all__ = [
     "JOB_COMMAND_LENGTH_MAX",

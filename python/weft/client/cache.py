@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from weft.client.cache_link import REFRESH_S, CacheLink
-from weft.client.session import Session
+from weft.client.connection.session import Session
 from weft.model.cache import CacheCounts
 from weft.model.durations import seconds_of
 from weft.model.errors import BadArgument

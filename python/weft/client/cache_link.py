@@ -11,16 +11,16 @@ from functools import partial
 from typing import Final
 
 from weft.api.caches import CacheInfo
-from weft.client.local_nodes import prefer_loopback
-from weft.client.periodic import PeriodicTasks
-from weft.client.regions import forked_children
-from weft.client.session import Session
-from weft.client.transfers.endpoint import transport_settings
-from weft.coordinator_client.flow import Flow
+from weft.api.client.flow import Flow
+from weft.client.connection.endpoint import transport_settings
+from weft.client.connection.local_nodes import prefer_loopback
+from weft.client.connection.session import Session
 from weft.dataplane import CacheClient
 from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.model.errors import CacheNotFound, ClusterNotFound, Failed, WeftError
 from weft.model.ids import parse_region_name
+from weft.runtime import forked_children
+from weft.runtime.periodic import PeriodicTasks
 
 REFRESH_S: Final = 2.0
 """How often the coordinator is asked for the lenders, and how long it may take."""

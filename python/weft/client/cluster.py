@@ -13,27 +13,26 @@ from typing import IO, TYPE_CHECKING, Any, Final, overload
 
 from weft import config
 from weft.api.caches import CacheSummary
+from weft.api.client.coordinator_api import PATIENCE_S
+from weft.api.client.followed_keyring import FollowedKeyring
+from weft.api.client.http import SyncHttpxHttp
+from weft.api.client.remembered_url import RememberedUrlHttp
+from weft.api.client.token_source import TokenSource
 from weft.api.cluster import ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointList
 from weft.api.names import NameInfo
 from weft.api.regions import RegionInfo, RegionList
 from weft.client.cache import PATIENCE_MS, Cache
-from weft.client.given_credentials import hide_secret, hide_token
+from weft.client.connection.given_credentials import hide_secret, hide_token
+from weft.client.connection.pickled_address import Origin, origin_of, url_from
+from weft.client.connection.security import configure_tls, current_secret, secret_bytes
+from weft.client.connection.session import Session
 from weft.client.objects.object_transfers import Objects
-from weft.client.open_files_limit import raise_open_files_limit
-from weft.client.pickled_address import Origin, origin_of, url_from
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.more_replicas import with_replicas
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_room
-from weft.client.security import configure_tls, current_secret, secret_bytes
-from weft.client.session import Session
 from weft.client.transfers.member import Member, join
-from weft.coordinator_client.coordinator_api import PATIENCE_S
-from weft.coordinator_client.followed_keyring import FollowedKeyring
-from weft.coordinator_client.http import SyncHttpxHttp
-from weft.coordinator_client.remembered_url import RememberedUrlHttp
-from weft.coordinator_client.token_source import TokenSource
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.model.durations import milliseconds_of, seconds_of
 from weft.model.errors import BadArgument, InvalidField, RegionNotFound, WeftError
@@ -41,6 +40,7 @@ from weft.model.ids import parse_region_name
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import parse_size
 from weft.model.url_redaction import redact
+from weft.runtime.open_files_limit import raise_open_files_limit
 
 if TYPE_CHECKING:
     import io

@@ -34,7 +34,7 @@ from fsspec.utils import isfilelike
 
 from weft.api.names import NameInfo
 from weft.client.cluster import Cluster, connect
-from weft.client.objects.new_versions import NewVersions, remove_moved
+from weft.client.object_versions import NewVersions, remove_moved
 from weft.client.objects.temporary_files import ScratchFile
 from weft.client.regions.undetached_attachments import report_loss
 from weft.model.errors import InvalidField, ObjectNotFound, ObjectReplaced

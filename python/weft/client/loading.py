@@ -10,13 +10,13 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
 from weft.client.arrays.staging import Replaces, check_name, store_array
+from weft.client.connection.session import Session
 from weft.client.formats import doubts
 from weft.client.formats.folders import INDEX_SUFFIX, choose_files
 from weft.client.formats.location import Files, Location
 from weft.client.formats.npy import read_npy, read_npz
 from weft.client.formats.recognition import Format, format_of
 from weft.client.formats.safetensors import TensorReader
-from weft.client.session import Session
 from weft.client.sharing.stored_arrays import store_arrays, with_metadata
 from weft.model.errors import BadArgument, WeftError
 from weft.model.region import Replicas

@@ -53,7 +53,7 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 def node_name(env: Mapping[str, str], chosen: str | None = None) -> str:
     """The name of a node that starts here now: the chosen one, POOL_MANAGERD_NODE_ID, or the hostname.
 
-    All of these may change while the node runs. `weft.cli.up.lock.running_node` returns the name that it has.
+    All of these may change while the node runs. `weft.machine.lock.running_node` returns the name that it has.
     """
     return chosen or text_of(env, "POOL_MANAGERD_NODE_ID") or socket.gethostname().strip()
 

@@ -25,9 +25,7 @@ if __name__ == "__main__":
 import uvloop
 from msgspec.structs import replace
 
-from weft.availability.layer import Layer
-from weft.availability.layers import MemoryLayer
-from weft.availability.layers_from_settings import check_layers, open_layers
+from weft.api.server.server import HttpServer, bind
 from weft.config import (
     CelestiaSettings,
     CoordinatorSettings,
@@ -44,6 +42,7 @@ from weft.config import (
     unused_settings,
 )
 from weft.config.credentials import is_secret_quoted
+from weft.config.machine_key import open_machine_key
 from weft.coordinator.app import Coordinator
 from weft.coordinator.chain.directory import adopt_chain, open_member
 from weft.coordinator.chain.founding import found_chain
@@ -64,28 +63,29 @@ from weft.coordinator.recovery.rebuild import SHARED_LOCK
 from weft.coordinator.scheduling.local_engines import HandoffWatch
 from weft.coordinator.scheduling.waiting_jobs import Admission, Policy
 from weft.coordinator.tokens import TokenFile
-from weft.core.engine_choice import Strategy
-from weft.engine_files import HandoffDirectory, process_is_alive
-from weft.journal import Journal, SharedJournal, open_journal, open_shared_journal
-from weft.journal.acknowledged import AcknowledgedTail
-from weft.journal.lock import ProcessLock
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.keys.machine_key import open_machine_key
+from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.layers_from_settings import check_layers, open_layers
+from weft.ledger.core.engine_choice import Strategy
+from weft.ledger.journal import Journal, SharedJournal, open_journal, open_shared_journal
+from weft.ledger.journal.acknowledged import AcknowledgedTail
+from weft.ledger.journal.lock import ProcessLock
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.availability import Acknowledgement, Role
 from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.escaping import printable
 from weft.model.journal_address import JournalKind
-from weft.receipts import SigningKey
-from weft.receipts.publisher_key import PublisherKey
+from weft.model.signing_keys import SigningKey
 from weft.runtime.command_line import mask_argument
+from weft.runtime.engines.handoff_files import HandoffDirectory, process_is_alive
 from weft.runtime.http import HttpxHttp
 from weft.runtime.native_core import describe_missing_core, has_core
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.private_process import create_only_private_files, forbid_core_dumps, make_private
 from weft.runtime.restarting import start_background
 from weft.runtime.system_clock import SystemClock, SystemRandom
-from weft.serve.server import HttpServer, bind
-from weft.telemetry import Log, LogBridge
+from weft.runtime.telemetry import Log, LogBridge
 
 SNAPSHOTS = "snapshots"
 """The folder of snapshots in the data directory."""

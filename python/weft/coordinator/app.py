@@ -11,8 +11,8 @@ from typing import cast
 
 from weft import __version__
 from weft.api.routes import ROUTES
-from weft.availability.layer import Layer
-from weft.availability.service import LogAvailability
+from weft.api.server import CrossOriginGuard, Gate, Handler, Service, build_app
+from weft.api.server.asgi import ASGIApp
 from weft.coordinator.chain.member import Member
 from weft.coordinator.chain.requests import spell_secret
 from weft.coordinator.chain.writer import ChainPorts, ChainWriter
@@ -43,6 +43,7 @@ from weft.coordinator.handlers.state import StateHandlers
 from weft.coordinator.handlers.trouble_metrics import TroubleMetrics
 from weft.coordinator.limits import Limits as Limits
 from weft.coordinator.liveness.attachment_reports import Faults
+from weft.coordinator.liveness.cluster_totals import Totals
 from weft.coordinator.liveness.departure_watch import DepartureWatch
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -51,19 +52,18 @@ from weft.coordinator.liveness.leases import Leases
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.peer_lists import PeerLists
+from weft.coordinator.liveness.placement_nodes import Roster
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.liveness.replay_guard import ReplayGuard
 from weft.coordinator.liveness.stall_detector import PULSE_MS_MAX, StallDetector
 from weft.coordinator.liveness.sweep import Sweep
 from weft.coordinator.machines import Machines
+from weft.coordinator.repair.extent_moves import Moves
+from weft.coordinator.repair.extent_replicas import Extents
+from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.request_ids import RequestIds
-from weft.coordinator.scheduling.cluster_totals import Totals
 from weft.coordinator.scheduling.coordinator_engines import SharedEngines
-from weft.coordinator.scheduling.extent_moves import Moves
-from weft.coordinator.scheduling.extent_replicas import Extents
-from weft.coordinator.scheduling.object_repair import ObjectRepair
-from weft.coordinator.scheduling.placement_nodes import Roster
 from weft.coordinator.scheduling.ready_engines import Bindings
 from weft.coordinator.scheduling.session_slots import Jobs
 from weft.coordinator.scheduling.waiting_jobs import Admission, AdmissionQueue
@@ -73,12 +73,14 @@ from weft.coordinator.writer.follower_requests import answer_from_state
 from weft.coordinator.writer.leader_election import LeaderElection
 from weft.coordinator.writer.snapshots import Snapshots
 from weft.coordinator.writer.writer import Writer
-from weft.core.engine_choice import Strategy
-from weft.core.silent_nodes import NodeTimeouts
-from weft.journal import Journal, SharedJournal
-from weft.journal.acknowledged import AcknowledgedTail
-from weft.journal.authentication import AuthenticatedJournal
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.service import LogAvailability
+from weft.ledger.core.engine_choice import Strategy
+from weft.ledger.core.silent_nodes import NodeTimeouts
+from weft.ledger.journal import Journal, SharedJournal
+from weft.ledger.journal.acknowledged import AcknowledgedTail
+from weft.ledger.journal.authentication import AuthenticatedJournal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import AvailabilityPolicy, Role
 from weft.model.errors import Failed
 from weft.model.grant import http_token
@@ -86,9 +88,7 @@ from weft.model.keyring import Keyring, secret_id, serial_of
 from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Clock, Random
 from weft.runtime.restarting import Work, start_background
-from weft.serve import CrossOriginGuard, Gate, Handler, Service, build_app
-from weft.serve.asgi import ASGIApp
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 CLUSTER_NAME = "weft"
 """The cluster's name when its first node registers through an API that has no clusters."""

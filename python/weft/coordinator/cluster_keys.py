@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from weft.core.access import access_of
-from weft.core.state import View
-from weft.journal.authentication import missed_rotation
+from weft.ledger.core.access import access_of
+from weft.ledger.core.state import View
+from weft.ledger.journal.authentication import missed_rotation
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.grant import Grant, grant_key, mint
 from weft.model.keyring import Keyring, serial_of
-from weft.receipts.publisher_key import PublisherKey
 
 
 class ClusterKeys:

@@ -6,10 +6,10 @@ from functools import partial
 from typing import Final
 
 from weft.api.errors import ENCRYPTION_HEADER
+from weft.api.server.server import HttpServer
 from weft.config import CoordinatorSettings, is_encrypted
 from weft.runtime.native_core import has_core
-from weft.serve.server import HttpServer
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 _CHECK_S: Final = 0.5
 """How often the file is read. `weft encryption` waits for that."""

@@ -8,7 +8,7 @@ from weft.config.encryption import choose_encryption, given_encryption, is_turne
 from weft.model.errors import Misconfigured
 from weft.model.journal_address import JournalKind
 from weft.runtime.native_core import describe_missing_core, has_core
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 CREDENTIAL_LENGTH_MIN: Final = 16
 """Anyone who can connect can test guesses of the secret offline. So many random characters have about 100 bits."""

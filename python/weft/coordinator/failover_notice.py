@@ -8,17 +8,17 @@ from collections.abc import Mapping
 from typing import Final
 
 from weft import config
+from weft.api.client.call import ApiCall, as_request, build_call, parse
+from weft.api.client.encryption import CoordinatorEncryption
+from weft.api.client.http import AsyncHttpxHttp
 from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole, EnginesReply
+from weft.api.server.server import HttpServer
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.scheduling.coordinator_engines import SharedEngines
-from weft.coordinator_client.call import ApiCall, as_request, build_call, parse
-from weft.coordinator_client.encryption import CoordinatorEncryption
-from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.model.errors import RouteNotFound, WeftError
 from weft.model.grant import http_token
-from weft.serve.server import HttpServer
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 _HEADERS_S: Final = 0.1
 """How long the headers may be out of date. That costs a client at most one more request."""

@@ -3,10 +3,10 @@
 import asyncio
 from typing import Final
 
-from weft.journal import open_shared_journal
+from weft.ledger.journal import open_shared_journal
 from weft.model.errors import JournalFailed
 from weft.model.journal_address import JournalPlace
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 _PAUSE_S: Final = 1.0
 _REFUSED_STATES: Final = ("28", "3D")

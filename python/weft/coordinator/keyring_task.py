@@ -5,20 +5,20 @@ from collections.abc import Mapping
 from typing import Final
 
 from weft import config
+from weft.api.client.call import ApiCall, as_request, parse
+from weft.api.client.encryption import CoordinatorEncryption
+from weft.api.client.interfaces import AsyncHttp
+from weft.api.client.own_actor import own_actor
+from weft.api.rotation.keeper import KeyringKeeper
+from weft.api.rotation.messages import open_successor
 from weft.api.secret import KeyringReport, KeyringTarget
 from weft.coordinator.app import Coordinator
-from weft.coordinator_client.call import ApiCall, as_request, parse
-from weft.coordinator_client.encryption import CoordinatorEncryption
-from weft.coordinator_client.interfaces import AsyncHttp
-from weft.coordinator_client.own_actor import own_actor
-from weft.core.access import access_of
-from weft.keys.keeper import KeyringKeeper
-from weft.keys.messages import open_successor
+from weft.ledger.core.access import access_of
 from weft.model.errors import BadMessage, Misconfigured, Unreachable, WeftError
 from weft.model.grant import http_token
 from weft.model.keyring import secret_id, serial_of
-from weft.receipts import SigningKey
-from weft.telemetry import Log
+from weft.model.signing_keys import SigningKey
+from weft.runtime.telemetry import Log
 
 _REPORT_S: Final = 0.5
 """The pause between reports, which also tell the writer that this coordinator is online."""
@@ -83,7 +83,7 @@ class KeyringTask:
         return (serial_of(new), secret_id(new)) == (rotation.serial, rotation.secret_id)
 
     async def _connect(self) -> AsyncHttp:
-        from weft.coordinator_client.http import AsyncHttpxHttp  # Only a follower needs it, and it is slow to import.
+        from weft.api.client.http import AsyncHttpxHttp  # Only a follower needs it, and it is slow to import.
 
         if not config.is_base_url(url := self._coordinator.coordinators.writer_address):
             raise Unreachable("the writer has named no address")

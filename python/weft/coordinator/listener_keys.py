@@ -1,11 +1,11 @@
 """Keeps the HTTP server's certificate and derived tokens in step with the keyring."""
 
+from weft.api.server import Gate
+from weft.api.server.server import HttpServer
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.tls_context import server_context
 from weft.model.grant import http_token
 from weft.model.keyring import Keyring, Phase
-from weft.serve import Gate
-from weft.serve.server import HttpServer
 
 
 def follow_keys(keys: ClusterKeys, server: HttpServer, gate: Gate) -> None:

@@ -12,9 +12,9 @@ from weft.config import is_loopback
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.writer import Writer
-from weft.core.access import keys_of, machine_of, names_of, removed_keys
-from weft.core.node import is_machine
-from weft.core.silent_nodes import NODE_SILENT_MS
+from weft.ledger.core.access import keys_of, machine_of, names_of, removed_keys
+from weft.ledger.core.node import is_machine
+from weft.ledger.core.silent_nodes import NODE_SILENT_MS
 from weft.model.access import fingerprint
 from weft.model.constants import COORDINATORS_MAX
 from weft.model.ids import Incarnation, NodeId

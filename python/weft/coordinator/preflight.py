@@ -16,7 +16,7 @@ def main() -> int:
         place.require_monitors()
         import_module("weft.coordinator.__main__")
         if place.is_shared:
-            import_module(f"weft.journal.{place.kind}")
+            import_module(f"weft.ledger.journal.{place.kind}")
     except ImportError as error:
         sys.stdout.write(f"it lacks the module {error.name}; install Weft with the same extras as before\n")
     except WeftError as error:

@@ -11,7 +11,7 @@ def server_context(secret: bytes) -> ssl.SSLContext | None:
     """A TLS 1.3 server that presents the certificate derived from the secret; None without the Rust core."""
     if not has_core():
         return None
-    from weft.receipts.coordinator_certificate import certificate_and_key
+    from weft.coordinator.certificate import certificate_and_key
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

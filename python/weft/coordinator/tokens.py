@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
+from weft.api.server import Gate
 from weft.config import read_token_file
 from weft.model.errors import Misconfigured
-from weft.serve import Gate
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 LOOK_S: Final = 1.0
 """How often the file is checked for changes. A check is one system call, and tokens do not change more often."""

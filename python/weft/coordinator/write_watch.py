@@ -8,15 +8,15 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from weft.availability.service import LogAvailability
 from weft.coordinator.writer.writer import Writer
-from weft.journal.authentication import AuthenticatedJournal
+from weft.ledger.availability.service import LogAvailability
+from weft.ledger.journal.authentication import AuthenticatedJournal
 from weft.model.batch import SealedBatch
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import BatchTooLarge, Closed, JournalFailed, NoLayer, PositionTaken
 from weft.model.ids import Position
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 _FAILURE_MS: Final = 15_000
 """How long a failed append counts unless a later one succeeds. A probe is smaller, so its success proves less."""

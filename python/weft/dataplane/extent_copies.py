@@ -1,7 +1,7 @@
 """Copies extents from other nodes: for a new replica, and to empty a node that drains.
 
 One part is fetched after the other, as fast as the connection takes them. How many extents are copied at once is
-decided in `core/extent_replica_plan.py`.
+decided in `ledger/core/extent_replica_plan.py`.
 """
 
 import time

@@ -1,8 +1,8 @@
 """Availability: the layers that keep copies of the log, their state, and the blobs that the primary still lacks.
 
 A layer's *role* says what it is for: the primary should have everything, and the secondary and the emergency layer take
-writes while it cannot. The *standing* is one word for the state of all three together; `core.layer_failover` has the
-table of its transitions. A *pending blob* is in a fallback layer and not yet verified to be in the primary.
+writes while it cannot. The *standing* is one word for the state of all three together; `ledger.core.layer_failover` has
+the table of its transitions. A *pending blob* is in a fallback layer and not yet verified to be in the primary.
 """
 
 from enum import StrEnum
@@ -44,7 +44,7 @@ class LayerStanding(StrEnum):
 class Evidence(StrEnum):
     """What the checks of the layers or a reconciliation have shown.
 
-    `core.layer_failover` counts single checks first.
+    `ledger.core.layer_failover` counts single checks first.
     """
 
     FAILED = "failed"

@@ -36,7 +36,7 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A batch of events, with the fields that are common to all of them.
 
     In the authenticated format, `verifier` is a MAC of all bytes before it, under the secret with the serial number
-    `key_serial` (`weft.journal.authentication`). Its name sorts last, which puts it at the end of the bytes.
+    `key_serial` (`weft.ledger.journal.authentication`). Its name sorts last, which puts it at the end of the bytes.
     """
 
     format: int = FORMAT

@@ -1,7 +1,7 @@
 """The numbers that several rules share, with their reasons. The unit is the last word of a name.
 
-A number of a single rule stands in the file with that rule: the node timeout in `core/silent_nodes.py`, the lease of an
-attachment in `coordinator/liveness/leases.py`.
+A number of a single rule stands in the file with that rule: the node timeout in `ledger/core/silent_nodes.py`, the
+lease of an attachment in `coordinator/liveness/leases.py`.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""The location of a journal. `weft.config` parses it from a setting, and `weft.journal` opens it."""
+"""The location of a journal. `weft.config` parses it from a setting, and `weft.ledger.journal` opens it."""
 
 import re
 from enum import StrEnum

@@ -126,9 +126,9 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
 
     `generation` is that of the newest attachment ever opened, 0 before the first. `floor` is the lowest generation that
     lenders accept: that of the oldest open attachment, or `generation` + 1 if none is open. A `temporary` region is
-    deleted when its last attachment ends. An `array` has other rules for its floor: see `core.array_generations`.
-    `alias` is the name under which a shared value is published. With `has_default_replicas`, `replicas_wanted` follows
-    the number of machines: see `core.replica_count`.
+    deleted when its last attachment ends. An `array` has other rules for its floor: see
+    `ledger.core.array_generations`. `alias` is the name under which a shared value is published. With
+    `has_default_replicas`, `replicas_wanted` follows the number of machines: see `ledger.core.replica_count`.
     """
 
     region_id: RegionId

@@ -1,4 +1,4 @@
-"""The stripes in which a region is spread over its lenders. `core/region_placement.py` plans who gets which."""
+"""The stripes in which a region is spread over its lenders. `ledger/core/region_placement.py` plans who gets which."""
 
 from typing import Final
 

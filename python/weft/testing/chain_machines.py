@@ -12,19 +12,19 @@ from weft.coordinator.chain.blocks import Head
 from weft.coordinator.chain.cache import ChainCache
 from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.writer.deciding import PUBLISHER
-from weft.core.replay import follow
-from weft.core.snapshot import describe, snapshot_bytes
-from weft.core.state import State
-from weft.journal import MemoryJournal
-from weft.journal.batch_verification import StoredBatch
+from weft.ledger.core.replay import follow
+from weft.ledger.core.snapshot import describe, snapshot_bytes
+from weft.ledger.core.state import State
+from weft.ledger.journal import MemoryJournal
+from weft.ledger.journal.batch_verification import StoredBatch
 from weft.model.batch import Batch, Entry, SealedBatch, seal, unseal
 from weft.model.chain import Chain, ChainMember
 from weft.model.constants import LedgerPolicy
 from weft.model.digest_encoding import NO_DIGEST
 from weft.model.events import LedgerOpened
 from weft.model.ids import ClusterId, Position
-from weft.receipts import Domain, SigningKey
-from weft.telemetry import Log
+from weft.model.signing_keys import Domain, SigningKey
+from weft.runtime.telemetry import Log
 from weft.testing.coordinator_machine import SECRET, Host
 from weft.testing.fake_engine import FakeEngine, FakeNetwork
 from weft.testing.lying_member import Lie, LyingEngine

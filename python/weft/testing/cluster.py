@@ -16,13 +16,13 @@ from pathlib import Path
 from string import ascii_lowercase
 from typing import Any, Final, TextIO
 
+from weft.api.client.call import build_call
+from weft.api.client.coordinator_api import PATIENCE_S
+from weft.api.client.coordinator_api import CoordinatorApi as Questions
+from weft.api.client.flow import Flow, now, run_async
+from weft.api.client.retry import perform
 from weft.coordinator.app import Limits
-from weft.coordinator_client.call import build_call
-from weft.coordinator_client.coordinator_api import PATIENCE_S
-from weft.coordinator_client.coordinator_api import CoordinatorApi as Questions
-from weft.coordinator_client.flow import Flow, now, run_async
-from weft.coordinator_client.retry import perform
-from weft.journal.batch_verification import StoredBatch
+from weft.ledger.journal.batch_verification import StoredBatch
 from weft.model.node import NodeStatus
 from weft.model.object import ObjectHash
 from weft.model.stripes import STRIPE_BYTES

@@ -12,18 +12,18 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from weft.availability.archive import Archive
 from weft.coordinator.app import Coordinator, Limits
 from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import MemoryVault
-from weft.core.state import State
-from weft.journal import Journal, MemoryJournal
-from weft.journal.batch_verification import StoredBatch
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.availability.archive import Archive
+from weft.ledger.core.state import State
+from weft.ledger.journal import Journal, MemoryJournal
+from weft.ledger.journal.batch_verification import StoredBatch
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.errors import WeftError
-from weft.receipts import Domain, SigningKey
-from weft.telemetry import Log
+from weft.model.signing_keys import Domain, SigningKey
+from weft.runtime.telemetry import Log
 from weft.testing.clock import ProcessClock
 from weft.testing.disk import Disk, DiskJournal, SimulatedJournal
 from weft.testing.journal_server import JournalServer, SharedDiskJournal

@@ -10,8 +10,8 @@ import asyncio
 import random
 from collections.abc import Sequence
 
-from weft.journal.batch_verification import StoredBatch, verify_run
-from weft.journal.interface import BATCH_BYTES_MAX
+from weft.ledger.journal.batch_verification import StoredBatch, verify_run
+from weft.ledger.journal.interface import BATCH_BYTES_MAX
 from weft.model.batch import SealedBatch
 from weft.model.digest_encoding import NO_DIGEST, Digest
 from weft.model.errors import Closed, JournalFailed, PositionTaken

@@ -6,7 +6,7 @@ The agent gets the content of the files directly. Reading real directories is te
 
 from typing import Final
 
-from weft.engine_files import Handoff, HandoffFile
+from weft.runtime.engines.handoff_files import Handoff, HandoffFile
 
 MODELS: Final = ("small", "large")
 POOL_IDS: Final = ("p0", "p1")

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from weft.cometbft.interface import Application
+from weft.ledger.cometbft.interface import Application
 
 _ROUND_S: Final = 0.03
 _FAILED_ROUND_S: Final = 0.7

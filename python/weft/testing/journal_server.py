@@ -10,7 +10,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
-from weft.journal.batch_verification import StoredBatch, verify_run
+from weft.ledger.journal.batch_verification import StoredBatch, verify_run
 from weft.model.batch import SealedBatch
 from weft.model.digest_encoding import NO_DIGEST, Digest
 from weft.model.errors import JournalFailed, WeftError

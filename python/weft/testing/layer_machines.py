@@ -16,13 +16,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from weft.availability.layer import commit_to
-from weft.availability.server.blob_log import BlobLog
-from weft.availability.server.blob_store import BlobStore
-from weft.availability.server.service import Witness
-from weft.receipts import SigningKey
-from weft.serve import Gate
-from weft.telemetry import Log
+from weft.api.server import Gate
+from weft.ledger.availability.layer import commit_to
+from weft.ledger.availability.server.blob_log import BlobLog
+from weft.ledger.availability.server.blob_store import BlobStore
+from weft.ledger.availability.server.service import Witness
+from weft.model.signing_keys import SigningKey
+from weft.runtime.telemetry import Log
 from weft.testing.celestia import ChainDouble, Fate, NodeDouble, mint_token
 from weft.testing.clock import ProcessClock
 from weft.testing.loop import SimulatedLoop

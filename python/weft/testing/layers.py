@@ -10,13 +10,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from weft.availability.archive import Archive
-from weft.availability.layer import Layer
-from weft.availability.layers import CelestiaLayer, EmergencyLayer, QuorumLayer, RetryingLayer, ValidatorAddress
-from weft.journal.envelope import Publisher
+from weft.ledger.availability.archive import Archive
+from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.layers import CelestiaLayer, EmergencyLayer, QuorumLayer, RetryingLayer, ValidatorAddress
+from weft.ledger.journal.envelope import Publisher
 from weft.model.availability import AvailabilityPolicy, ReconcilePolicy, Role
 from weft.model.celestia_namespace import parse_namespace
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.testing.layer_machines import ChainMachine, WitnessMachine
 from weft.testing.loop import SimulatedLoop
 from weft.testing.network import Network, SimulatedAnyHttp

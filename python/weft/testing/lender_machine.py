@@ -13,10 +13,10 @@ from weft.agent.memory_server import Memory
 from weft.agent.node import Agent
 from weft.agent.settings import NodeSettings
 from weft.agent.status_log import StatusLog
-from weft.engine_files import HandoffFile
 from weft.model.errors import IncarnationRetired
 from weft.model.ids import NodeId
 from weft.model.object import ObjectHash
+from weft.runtime.engines.handoff_files import HandoffFile
 from weft.testing.clock import ProcessClock
 from weft.testing.coordinator_machine import PLACE, SECRET
 from weft.testing.engines import Rack

@@ -12,13 +12,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from weft.cometbft.engine import CometEngine
-from weft.cometbft.interface import Application, Engine
 from weft.coordinator import __main__ as coordinator
 from weft.coordinator.chain import directory
 from weft.coordinator.chain.application import ChainApplication
 from weft.coordinator.chain.blocks import Head
 from weft.coordinator.chain.requests import Request, Submitted, open_request, sign_request
+from weft.ledger.cometbft.engine import CometEngine
+from weft.ledger.cometbft.interface import Application, Engine
 from weft.model.batch import Batch, Entry
 from weft.model.commands import RegisterObject
 from weft.model.digest_encoding import canonical_bytes

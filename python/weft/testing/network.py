@@ -23,10 +23,10 @@ from urllib.parse import unquote
 
 import msgspec
 
-from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response
+from weft.api.client.interfaces import AsyncStreamed, Request, Response
+from weft.api.server.asgi import ASGIApp
 from weft.model.errors import Disconnected, TimedOut, Unreachable, WeftError
 from weft.runtime.interfaces import Answer
-from weft.serve.asgi import ASGIApp
 from weft.testing.loop import OWNER, SimulatedLoop
 from weft.testing.process import Process
 

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from weft.availability.layer import (
+from weft.ledger.availability.layer import (
     LAYER_SCAN_BLOBS_MAX,
     Commitment,
     Cursor,

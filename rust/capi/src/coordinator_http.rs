@@ -28,7 +28,7 @@ pub type Answered = (String, Response<Body>);
 pub struct CoordinatorHttp {
     agent: Agent,
     /// For the http:// coordinator with this URL and these secrets, while the cluster is encrypted. The rules are in
-    /// `weft/coordinator_client/encryption.py`.
+    /// `weft/api/client/encryption.py`.
     encrypted_agent: Mutex<Option<(String, Vec<u64>, Agent)>>,
     keyring: Arc<Keyring>,
     encryption: Arc<Encryption>,

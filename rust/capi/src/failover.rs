@@ -1,4 +1,4 @@
-//! Chooses which of a cluster's coordinators gets the next request, by the rules of `weft/coordinator_client/failover.py`.
+//! Chooses which of a cluster's coordinators gets the next request, by the rules of `weft/api/client/failover.py`.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

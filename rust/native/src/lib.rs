@@ -43,7 +43,7 @@ fn fail_at_exit() {
     weft_sys::exit_status::fail();
 }
 
-/// Weft's native core. Only `weft.dataplane` and `weft.receipts` import it.
+/// Weft's native core. Only `weft.dataplane` and `weft.ledger.receipts` import it.
 ///
 /// Every call that can wait takes `timeout_ms`. Every failure is a `weft.errors.WeftError`.
 #[pymodule(gil_used = false)]

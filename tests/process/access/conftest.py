@@ -8,9 +8,10 @@ import pytest
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB
 from weft import config
-from weft.cli.demo.cluster import OWN_SETTINGS, start_node
+from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Crew
-from weft.keys.machine_key import read_machine_key
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.config.machine_key import read_machine_key
 from weft.model.access import fingerprint
 
 

@@ -10,7 +10,7 @@ from harness.waiting import wait_until
 from tests.process.access.conftest import Site
 from tests.process.access.test_log_across_rotation import add, names
 from tests.process.conftest import DEADLINE_S
-from weft.journal import SqliteJournal, open_shared_journal
+from weft.ledger.journal import SqliteJournal, open_shared_journal
 from weft.model.batch import SealedBatch
 from weft.model.errors import WeftError
 from weft.model.ids import Position

@@ -9,17 +9,17 @@ import pytest
 import weft
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S
-from weft.availability.layers_from_settings import _celestia
 from weft.cli.demo.cluster import wait_for_committee
 from weft.config import read_layer_settings
 from weft.coordinator.committee.messages import Post
-from weft.journal import SqliteJournal
-from weft.journal.envelope import Kind, wrap
+from weft.ledger.availability.layers_from_settings import _celestia
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.envelope import Kind, wrap
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.errors import BadMessage
 from weft.model.grant import http_token
 from weft.model.keyring import Keyring
-from weft.receipts import Domain, SigningKey
-from weft.receipts.publisher_key import PublisherKey
+from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.http import HttpxHttp
 from weft.runtime.system_clock import SystemClock
 

@@ -20,9 +20,9 @@ from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S
 from tests.process.releases import package_of
 from weft import config
+from weft.api.server.local_user import is_own_user
 from weft.config.encryption import restored_on_failure
 from weft.model.grant import http_token
-from weft.serve.local_user import is_own_user
 
 pytestmark = pytest.mark.process
 
@@ -155,7 +155,7 @@ def test_core_dumps_have_no_memory(pool):
 def test_validator_keeps_its_first_key_across_a_restart(tmp_path):
     def validator(name, port):
         flags = ("--port", str(port), "--data", str(tmp_path / name))
-        return Server(sys.executable, "-m", "weft.availability.server", "validator", *flags)
+        return Server(sys.executable, "-m", "weft.ledger.availability.server", "validator", *flags)
 
     def coordinator(address):
         layers = {"USE_MOCK_DA": "true", "ENABLE_FALLBACK": "true", "FALLBACK_DA_TYPE": "quorum"}

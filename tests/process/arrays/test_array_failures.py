@@ -23,9 +23,9 @@ from tests.process.ordinary_user import as_ordinary_user
 from tests.process.programs.one_replica import read_avoiding
 from tests.process.recording_proxy import RecordingProxy
 from weft import errors
+from weft.api.client.coordinator_api import CoordinatorApi
 from weft.cli.demo.cluster import start_node
 from weft.client.regions.array_link import ArrayLink
-from weft.coordinator_client.coordinator_api import CoordinatorApi
 from weft.model.stripes import STRIPE_BYTES
 
 pytestmark = pytest.mark.process

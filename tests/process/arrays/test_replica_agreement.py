@@ -14,7 +14,8 @@ from tests.process.programs.one_replica import read_avoiding
 from tests.process.recording_proxy import RecordingProxy
 from weft import errors
 from weft.api.arrays import ArrayGrantBody
-from weft.cli.demo.cluster import COORDINATOR, start_node
+from weft.cli.demo.cluster import start_node
+from weft.config.cluster_variables import COORDINATOR
 
 pytestmark = pytest.mark.process
 

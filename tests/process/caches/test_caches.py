@@ -20,7 +20,7 @@ from tests.chaos.cache import CacheUsers
 from tests.chaos.driver import run
 from tests.chaos.workload import Sizes
 from tests.process.conftest import MIB, RECIPES, Pool, content_of, stopped
-from weft.cli.demo.cluster import COORDINATOR
+from weft.config.cluster_variables import COORDINATOR
 from weft.errors import BadArgument, CacheNotFound, InvalidField
 from weft.kv import Blocks
 

@@ -10,7 +10,7 @@ from harness.processes import Service, environment, run_module
 from harness.servers import Coordinator, attempt
 from harness.waiting import wait_until
 from tests.process.chain.conftest import register, weft
-from weft.cometbft.program import INSTALL
+from weft.ledger.cometbft.program import INSTALL
 
 pytestmark = pytest.mark.long
 

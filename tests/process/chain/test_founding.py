@@ -13,10 +13,10 @@ from harness.waiting import wait_until
 from tests.process.chain.conftest import register, sizes, weft
 from tests.process.coordinator.test_stored_by_earlier_versions import DATA, extract
 from tests.process.releases import package_of
-from weft.cometbft.program import INSTALL
 from weft.config.chain import stored_chain
-from weft.core.snapshot import parse_snapshot, restore
-from weft.core.state import state_digest
+from weft.ledger.cometbft.program import INSTALL
+from weft.ledger.core.snapshot import parse_snapshot, restore
+from weft.ledger.core.state import state_digest
 
 ARRAY = "import numpy, weft; a = weft.connect(timeout=60).array('{}'{}); assert (a[:] == numpy.arange(len(a))).all()"
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import DEADLINE_S, Pool
-from weft.coordinator_client.client import AsyncClient, Client
-from weft.coordinator_client.encryption import PROBE
-from weft.coordinator_client.event_stream import EventStream
-from weft.coordinator_client.http import SyncHttpxHttp
+from weft.api.client.client import AsyncClient, Client
+from weft.api.client.encryption import PROBE
+from weft.api.client.event_stream import EventStream
+from weft.api.client.http import SyncHttpxHttp
 
 pytestmark = pytest.mark.process
 

@@ -14,9 +14,9 @@ import httpx
 import pytest
 
 from harness.waiting import seconds_until, wait_until
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
-from weft.engine_files import Handoff, write_handoff
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.runtime.engines.handoff_files import Handoff, write_handoff
 
 pytestmark = pytest.mark.process
 

@@ -16,7 +16,7 @@ from harness.waiting import wait_until
 from tests.engines.tiny_model import write_tiny_model
 from tests.process.cluster.test_cloud_nodes import CLOUD, DEADLINE_S, Cloud, cloud
 from tests.process.conftest import run_command
-from weft.engine_files import Handoff, write_handoff
+from weft.runtime.engines.handoff_files import Handoff, write_handoff
 
 __all__ = ["cloud"]
 pytestmark = pytest.mark.process

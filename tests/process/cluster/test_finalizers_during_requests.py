@@ -7,7 +7,7 @@ import pytest
 
 import weft
 from tests.process.conftest import DEADLINE_S, MIB
-from weft.coordinator_client.client import Client
+from weft.api.client.client import Client
 
 pytestmark = pytest.mark.process
 

@@ -7,11 +7,12 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
+from weft.api.client.endpoint_list import Directory
 from weft.api.endpoints import EndpointList
 from weft.api.nodes import NodeBody
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Crew
-from weft.coordinator_client.endpoint_list import Directory
+from weft.config.cluster_variables import OWN_SETTINGS
 from weft.model.errors import ClusterNotFound, EndpointNotFound, IncarnationRetired, InvalidField
 
 pytestmark = pytest.mark.process
@@ -73,7 +74,7 @@ def test_member_beside_the_coordinator_announces_what_others_reach(
     founded: weft.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = "127.0.0.7"
-    monkeypatch.setattr("weft.client.announced_address.reachable_address", lambda: host)
+    monkeypatch.setattr("weft.client.connection.announced_address.reachable_address", lambda: host)
     far = NodeBody(node_id="far", hostname="far", ip_address="192.0.2.1", cpu_count=1, memory_mb=0)
     founded.ask(founded.coordinator.join(far))
     founded.ask(founded.coordinator.register_endpoint("far", "192.0.2.1", 50051))

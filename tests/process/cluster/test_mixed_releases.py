@@ -22,9 +22,10 @@ from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS
 from tests.process.large_cluster import enlarge
 from tests.process.releases import python_of
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Child, Crew
 from weft.client.regions.region_layout import lenders_of
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 # The first test of a release builds it, which takes minutes and has a deadline of its own.
 pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(120, func_only=True)]

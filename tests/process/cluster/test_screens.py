@@ -12,8 +12,8 @@ import pytest
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool
 from tests.terminal import Terminal
-from weft.cli.demo.cluster import COORDINATOR
-from weft.cli.run.unservable_programs import find_obstacle
+from weft.config.cluster_variables import COORDINATOR
+from weft.jobs.unservable_programs import find_obstacle
 
 pytestmark = pytest.mark.skipif(shutil.which("tmux") is None, reason="no tmux here: apt-get install tmux")
 

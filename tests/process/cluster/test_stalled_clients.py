@@ -13,7 +13,7 @@ from harness.processes import Service, environment
 from harness.servers import Coordinator, Server
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS
-from weft.serve.server import MEMORY_PER_CONNECTION
+from weft.api.server.server import MEMORY_PER_CONNECTION
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 

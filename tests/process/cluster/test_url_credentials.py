@@ -15,9 +15,9 @@ import pytest
 
 import weft
 from tests.process.conftest import DEADLINE_S, Pool, run_command
+from weft.api.client.encryption import PROBE
+from weft.api.client.http import SyncHttpxHttp
 from weft.cli.demo.crew import Crew
-from weft.coordinator_client.encryption import PROBE
-from weft.coordinator_client.http import SyncHttpxHttp
 from weft.model.journal_address import parse_journal
 
 pytestmark = pytest.mark.process

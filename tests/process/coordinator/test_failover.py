@@ -20,8 +20,9 @@ from tests.process.conftest import DEADLINE_S, run_command
 from tests.process.coordinator.test_terms import Candidate, start  # noqa: F401 - a fixture
 from tests.process.transfers.test_c_and_python import built_libweft
 from weft import config
-from weft.cli.demo.cluster import OWN_SETTINGS, start_node
+from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 from weft.model.errors import Unreachable
 
 pytestmark = pytest.mark.process

@@ -18,10 +18,10 @@ from tests.coordinator.test_catching_up import read_log
 from tests.process.conftest import Pool
 from tests.process.ledger.test_witnesses import blobs_of, emergency_layer, run_with_http, start_witness
 from tests.process.object_cluster import ObjectCluster, start_coordinator
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Crew
-from weft.core.replay import follow
-from weft.core.state import State, state_digest
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.ledger.core.replay import follow
+from weft.ledger.core.state import State, state_digest
 from weft.model.batch import AUTHENTICATED_FORMAT
 from weft.runtime.http import HttpxHttp
 

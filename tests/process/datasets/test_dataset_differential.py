@@ -12,7 +12,7 @@ import weft
 from tests.process.conftest import Pool
 from tests.process.datasets.differential.comparison import SETTLED_NS, Comparison
 from tests.process.datasets.differential.sources import Archive, Bucket, Folder, Site
-from weft.cli.mount import find_mount_obstacle
+from weft.frontends.mount.obstacles import find_mount_obstacle
 
 FIRST = int(os.environ.get("SEED") or 0)
 SEEDS = range(FIRST, FIRST + int(os.environ.get("SEEDS") or (1 if os.environ.get("SEED") else 20)))

@@ -19,7 +19,7 @@ import pytest
 from harness.waiting import wait_until
 from tests.process.conftest import MIB, Pool, content_of
 from tests.process.datasets.test_dataset_cache import cached
-from weft.cli.mount import find_mount_obstacle
+from weft.frontends.mount.obstacles import find_mount_obstacle
 
 pytestmark = [
     pytest.mark.process,

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from tests.process.object_cluster import DEADLINE_S
-from weft.cli.up.command import up
+from weft.cli.up import up
 
 pytestmark = pytest.mark.process
 

@@ -19,7 +19,7 @@ import weft
 from harness.machines import DEADLINE_S, Machine
 from harness.network import machines
 from tests.process.conftest import Pool
-from weft.cli.demo.cluster import OWN_SETTINGS
+from weft.config.cluster_variables import OWN_SETTINGS
 
 pytestmark = pytest.mark.process
 
@@ -147,7 +147,7 @@ def test_certificates_of_private_authority_are_accepted(tmp_path: Path) -> None:
     environment = {name: value for name, value in os.environ.items() if name not in OWN_SETTINGS}
     for variable, file in {"WEFT_TLS_CA": "ca.pem", "WEFT_TLS_CERT": "gpu-1.pem", "WEFT_TLS_KEY": "gpu-1.key"}.items():
         environment[variable] = str(tmp_path / file)
-    program = "import os; from weft.client.security import configure_tls; print(configure_tls(os.environ))"
+    program = "import os; from weft.client.connection.security import configure_tls; print(configure_tls(os.environ))"
     names = subprocess.run(
         [sys.executable, "-c", program], env=environment, capture_output=True, text=True, timeout=DEADLINE_S, check=True
     )

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.process.object_cluster import DEADLINE_S
-from weft.cli.demo.cluster import OWN_SETTINGS
-from weft.cli.service import unit
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.machine.service import unit
 
 pytestmark = pytest.mark.process
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.process
 def test_systemd_accepts_unit(tmp_path: Path, user: int, scope: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if not shutil.which("systemd-analyze"):
         pytest.skip("no systemd-analyze here to check the unit with")
-    monkeypatch.setattr("weft.cli.service.os.geteuid", lambda: user)
+    monkeypatch.setattr("weft.machine.service.os.geteuid", lambda: user)
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     path = tmp_path / "weft.service"
     path.write_text(unit(tmp_path / "100% data"))

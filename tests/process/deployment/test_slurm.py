@@ -77,7 +77,7 @@ with weft.connect().region("r", size="64MiB", temporary=True).attach("exclusive"
 """
 POOL = """
 import json, os, weft
-from weft.cli.job.allocation import expand_hosts, read_components
+from weft.jobs.slurm.allocation import expand_hosts, read_components
 parts = read_components(os.environ)
 allocated = sum(mib for part in parts for mib, hosts in part.hosts_by_mib.items() for _ in expand_hosts(hosts))
 lent = [member.lend_bytes >> 20 for member in weft.connect().describe().members]

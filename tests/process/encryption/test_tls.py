@@ -19,9 +19,10 @@ import weft
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, UNENCRYPTED
 from tests.process.recording_proxy import RecordingProxy
 from weft.cli.__main__ import weft as command
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
-from weft.cli.failure import CommandFailed
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
+from weft.runtime.command_failed import CommandFailed
 
 pytestmark = pytest.mark.process
 

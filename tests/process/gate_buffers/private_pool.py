@@ -5,8 +5,9 @@ import secrets
 import subprocess
 import sys
 
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 if __name__ == "__main__":
     settings = {"WEFT_SECRET": secrets.token_hex(32)}

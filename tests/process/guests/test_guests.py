@@ -23,14 +23,14 @@ from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, state_of
 from tests.process.deployment.test_environment_pages import block
 from tests.process.lenders.test_replicas import holders
 from tests.process.shell import shell
-from weft.cli.demo.cluster import COORDINATOR
 from weft.cli.demo.crew import Child
 from weft.cli.demo.linux import SmallLinux
-from weft.cli.failure import CommandFailed
 from weft.cli.guest.options import find_guest_obstacle
-from weft.client.guest.firecracker_message import VmmMemory
-from weft.client.guest.memory_file import MemoryFile
+from weft.config.cluster_variables import COORDINATOR
 from weft.dataplane import qemu_library
+from weft.frontends.guest.firecracker_message import VmmMemory
+from weft.frontends.guest.memory_file import MemoryFile
+from weft.runtime.command_failed import CommandFailed
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

@@ -19,11 +19,11 @@ from harness.servers import Coordinator, attempt, emergency_server
 from tests.api_client import node_body
 from tests.availability.lab import list_as_earlier_version
 from tests.process.conftest import run_command
-from weft.availability.layers import EmergencyLayer, HttpxHttp
-from weft.journal import SqliteJournal
-from weft.journal.envelope import Kind, wrap
+from weft.ledger.availability.layers import EmergencyLayer, HttpxHttp
+from weft.ledger.journal import SqliteJournal
+from weft.ledger.journal.envelope import Kind, wrap
 from weft.model.ids import Position
-from weft.receipts import Domain, SigningKey
+from weft.model.signing_keys import Domain, SigningKey
 
 pytestmark = pytest.mark.process
 

@@ -12,17 +12,17 @@ import pytest
 
 from harness.servers import Coordinator
 from tests.availability.stages import CLUSTER, NAMESPACE, PUBLISHER, SystemClock
-from weft.availability.archive import Archive
-from weft.availability.circuit_breaker import CircuitBreaker
-from weft.availability.consistency import Expected, compare
-from weft.availability.layer import Cursor, Layer
-from weft.availability.layers import CelestiaLayer, EmergencyLayer, HttpxHttp, QuorumLayer, ValidatorAddress
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
-from weft.journal.envelope import Publisher
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.ledger.availability.archive import Archive
+from weft.ledger.availability.circuit_breaker import CircuitBreaker
+from weft.ledger.availability.consistency import Expected, compare
+from weft.ledger.availability.layer import Cursor, Layer
+from weft.ledger.availability.layers import CelestiaLayer, EmergencyLayer, HttpxHttp, QuorumLayer, ValidatorAddress
+from weft.ledger.journal.envelope import Publisher
 from weft.model.availability import Role
 from weft.model.errors import LayerFailed, LayerUnknown
-from weft.receipts import parse_public_key
+from weft.model.signing_keys import parse_public_key
 
 pytestmark = pytest.mark.process
 
@@ -41,7 +41,7 @@ def start_witness(crew: Crew, kind: str, directory: Path, port: int = 0) -> tupl
     child = crew.start(
         directory.name,
         "-m",
-        "weft.availability.server",
+        "weft.ledger.availability.server",
         kind,
         "--data",
         str(directory),
@@ -190,7 +190,7 @@ def test_public_witness_requires_token(tmp_path: Path) -> None:
         [
             sys.executable,
             "-m",
-            "weft.availability.server",
+            "weft.ledger.availability.server",
             "emergency",
             "--data",
             str(tmp_path),
@@ -215,7 +215,7 @@ def test_second_witness_on_directory_is_refused(crew: Crew, tmp_path: Path) -> N
         [
             sys.executable,
             "-m",
-            "weft.availability.server",
+            "weft.ledger.availability.server",
             "emergency",
             "--data",
             str(tmp_path / "emergency"),

@@ -17,8 +17,8 @@ import weft
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
 from weft.cli.demo.cluster import DemoNode
-from weft.cli.run.control_group import ControlGroup, new_group
 from weft.client import MemberBody
+from weft.jobs.swap.control_group import ControlGroup, new_group
 from weft.model.errors import NotSupported
 
 pytestmark = pytest.mark.process

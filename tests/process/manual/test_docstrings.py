@@ -11,8 +11,8 @@ from harness.waiting import wait_until
 from tests.house.public_calls import CALLS
 from tests.process.conftest import start_coordinator
 from tests.process.manual.committee import start_committee
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 
 pytestmark = pytest.mark.process
 

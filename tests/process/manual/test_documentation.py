@@ -25,8 +25,8 @@ from tests.prerequisites import needs_kernel_faults
 from tests.process.conftest import MIB, Pool
 from tests.process.manual.committee import start_committee
 from tests.process.shell import shell
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 from weft.model.errors import CommitteeNotFound
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

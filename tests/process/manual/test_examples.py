@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import DEADLINE_S, Pool, content_of
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Crew
-from weft.client.transfers.transfer_benchmark import measure_transfers
+from weft.client.transfer_benchmark import measure_transfers
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 from weft.model.errors import AttachmentConflict
 
 pytestmark = pytest.mark.process
@@ -134,7 +135,7 @@ def test_torch_example_without_torch_names_package() -> None:
 
 def test_transfer_bench_measures_every_size(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     # A thousand rounds of each size would take too long on a CPU that other tests use too.
-    monkeypatch.setattr("weft.client.transfers.transfer_benchmark._ROUNDS_MAX", 8)
+    monkeypatch.setattr("weft.client.transfer_benchmark._ROUNDS_MAX", 8)
     done = pool.command("bench", "transfer", "--to", "b", "--json")
     assert done.exit_code == 0, done.output
     figures = json.loads(done.stdout)

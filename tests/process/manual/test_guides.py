@@ -16,7 +16,7 @@ from tests.house.pages import GUIDES, ROOT
 from tests.prerequisites import needs_kernel_faults
 from tests.process.manual.transcripts import Step, Terminal, steps_of, terminals
 from tests.process.transfers.test_c_and_python import built_libweft
-from weft.cli.run.control_group import new_group
+from weft.jobs.swap.control_group import new_group
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from tests.process.conftest import Pool
-from weft.cli.demo.cluster import COORDINATOR
+from weft.config.cluster_variables import COORDINATOR
 
 PROGRAMS = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[3] / "README.md").read_text(), re.DOTALL)
 

@@ -19,9 +19,9 @@ from harness.waiting import wait_until
 from tests.process.conftest import MIB, content_of, run_recipe
 from tests.process.object_cluster import DEADLINE_S, ObjectCluster, object_cluster
 from weft.cli.demo.crew import Child
-from weft.cli.failure import CommandFailed
-from weft.cli.mount import find_mount_obstacle
-from weft.client.mount.objects import ObjectsFolder
+from weft.frontends.mount.objects import ObjectsFolder
+from weft.frontends.mount.obstacles import find_mount_obstacle
+from weft.runtime.command_failed import CommandFailed
 
 pytestmark = [
     pytest.mark.process,

@@ -48,7 +48,7 @@ def members(hosts: list[Host], library: Path) -> list[Member]:
     failures = together(members, "start()", SLOW_S)
     skip_if_unsupported(failures[0])
     assert failures == [None] * 4
-    assert together(members, "os.getuid(), weft.client.security.is_encrypting()") == [(65534, True)] * 4
+    assert together(members, "os.getuid(), weft.client.connection.security.is_encrypting()") == [(65534, True)] * 4
     assert (
         members[3]("any('userfaultfd' in os.path.realpath(file) for file in Path('/proc/self/fd').iterdir())") is False
     )

@@ -13,7 +13,7 @@ from weft.coordinator.__main__ import main
 from weft.coordinator.chain.application import ChainApplication
 from weft.coordinator.chain.cache import ChainCache
 from weft.coordinator.chain.writer import ChainWriter
-from weft.journal import SqliteJournal
+from weft.ledger.journal import SqliteJournal
 
 # The kill comes before or after the call.
 STEPS = {

@@ -5,11 +5,11 @@ import itertools
 import sys
 from pathlib import Path
 
+from weft.api.rotation.messages import seal_successor
 from weft.api.secret import KeyringTarget
 from weft.coordinator import __main__ as coordinator
 from weft.coordinator import app
 from weft.coordinator.handlers.secret import SecretHandlers
-from weft.keys.messages import seal_successor
 from weft.model.keyring import Phase, cluster_of, secret_id
 
 TRIGGER = Path(sys.argv[1])

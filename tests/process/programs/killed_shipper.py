@@ -8,8 +8,8 @@ import sys
 
 from tests.process.failpoints import Failpoint, KilledLayer
 
-from weft.availability.layers import EmergencyLayer, HttpxHttp
 from weft.coordinator import __main__ as process
+from weft.ledger.availability.layers import EmergencyLayer, HttpxHttp
 from weft.model.availability import Role
 
 step, count = sys.argv[1], int(sys.argv[2])

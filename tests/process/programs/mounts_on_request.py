@@ -7,7 +7,7 @@ from functools import cache
 
 from weft.cli import datasets
 from weft.client.datasets import source
-from weft.client.mount import mount_source, mounting
+from weft.frontends.mount import mount_source, mounting
 
 source._SETTLED_NS = int(sys.argv[1])
 # Threads and connections would take most of the time of a seed.

@@ -9,8 +9,9 @@ import secrets
 import numpy as np
 
 import weft
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import OWN_SETTINGS
 
 CONTENT = np.arange(9 << 17)
 PAGED = "8MiB"

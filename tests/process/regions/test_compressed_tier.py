@@ -14,10 +14,10 @@ from harness.waiting import wait_until
 from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, lines_of_program
 from tests.process.ordinary_user import HOME, as_ordinary_user
-from weft.cli.demo.cluster import OWN_SETTINGS
-from weft.cli.run.control_group import new_group
-from weft.cli.run.unservable_programs import find_obstacle
 from weft.client import Client
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.jobs.swap.control_group import new_group
+from weft.jobs.unservable_programs import find_obstacle
 from weft.model.grant import http_token
 from weft.model.remedy import ALLOW_PAGE_FAULTS
 

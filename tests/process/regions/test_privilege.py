@@ -10,7 +10,7 @@ import pytest
 
 from tests.prerequisites import CAN_CREATE_NAMESPACES
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool
-from weft.cli.run.unservable_programs import find_obstacle, needs_gate
+from weft.jobs.unservable_programs import find_obstacle, needs_gate
 
 pytestmark = pytest.mark.process
 

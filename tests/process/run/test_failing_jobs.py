@@ -13,8 +13,8 @@ from tests.process.run.filling_programs import FILL_UNPAGED
 from tests.process.run.test_gate import WITHOUT_PRIVILEGES
 from tests.process.run.test_gate import pytestmark as of_gate
 from tests.process.run.test_preload import WHOLE_S
-from weft.cli.demo.cluster import COORDINATOR
-from weft.cli.run.control_group import new_group
+from weft.config.cluster_variables import COORDINATOR
+from weft.jobs.swap.control_group import new_group
 
 pytestmark = [*of_gate, pytest.mark.timeout(600)]
 

@@ -13,9 +13,9 @@ import pytest
 from tests.process.conftest import PROGRAMS, Pool, lines_of_program
 from tests.process.run.test_preload import WHOLE_S, start
 from tests.process.run.test_preload import pytestmark as pytestmark
-from weft.cli.failure import CommandFailed
-from weft.cli.run.process_tree import descendants
-from weft.cli.run.unservable_programs import needs_gate
+from weft.jobs.process_tree import descendants
+from weft.jobs.unservable_programs import needs_gate
+from weft.runtime.command_failed import CommandFailed
 
 ANNOUNCED = ("env", f"WEFT_HIDE_KERNEL_FEATURES=fork,{os.environ.get('WEFT_HIDE_KERNEL_FEATURES', '')}")
 """Precedes a program whose forks the kernel is not to report, as for an ordinary user."""

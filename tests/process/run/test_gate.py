@@ -16,10 +16,10 @@ from tests.process.run.test_forked_children import ANNOUNCED
 from tests.process.run.test_preload import WHOLE_S
 from tests.process.run.test_preload import pytestmark as of_preload
 from tests.process.run.test_preload import start as start_privileged
-from weft.cli.demo.cluster import COORDINATOR
-from weft.cli.run.control_group import new_group
-from weft.cli.run.unservable_programs import needs_gate
+from weft.config.cluster_variables import COORDINATOR
 from weft.dataplane import report_machine
+from weft.jobs.swap.control_group import new_group
+from weft.jobs.unservable_programs import needs_gate
 
 pytestmark = [
     *of_preload,

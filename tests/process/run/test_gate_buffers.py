@@ -15,7 +15,7 @@ import pytest
 
 from tests.process.gate_buffers import runs, table
 from tests.process.gate_buffers.runs import Case
-from weft.cli.run.unservable_programs import find_obstacle
+from weft.jobs.unservable_programs import find_obstacle
 
 pytestmark = [
     pytest.mark.process,

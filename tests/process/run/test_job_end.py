@@ -19,7 +19,7 @@ from tests.process.run.test_local_limit import pytestmark as of_library
 pytestmark = of_library
 
 Start = Callable[..., "subprocess.Popen[str]"]
-SHORTENED = "import weft.cli.run.background as it; it._{}; from weft.cli.__main__ import main; main()"
+SHORTENED = "import weft.jobs.background as it; it._{}; from weft.cli.__main__ import main; main()"
 SPIN = "while :; do :; done"
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import DEADLINE_S, Pool
-from weft.cli.run.unservable_programs import find_obstacle
+from weft.jobs.unservable_programs import find_obstacle
 
 pytestmark = [
     pytest.mark.process,

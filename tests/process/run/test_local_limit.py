@@ -13,8 +13,8 @@ import pytest
 from harness.waiting import wait_until
 from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
-from weft.cli.run.process_tree import descendants
-from weft.cli.run.unservable_programs import find_obstacle
+from weft.jobs.process_tree import descendants
+from weft.jobs.unservable_programs import find_obstacle
 
 pytestmark = [
     pytest.mark.process,

@@ -17,7 +17,7 @@ import weft
 from tests.process.conftest import DEADLINE_S, stop, stopped
 from tests.process.run.test_failing_jobs import finish, start
 from tests.process.run.test_failing_jobs import pytestmark as of_jobs
-from weft.cli.run.outage_notice import OutageNotice
+from weft.jobs.outage_notice import OutageNotice
 from weft.model.errors import PageUnavailable
 
 pytestmark = of_jobs

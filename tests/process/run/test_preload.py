@@ -15,8 +15,8 @@ import pytest
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, lines_of_program, run_recipe
 from weft.cli.demo.crew import Child
-from weft.cli.run.unservable_programs import find_obstacle
 from weft.client.regions.region_of_other_process import RemotePlace
+from weft.jobs.unservable_programs import find_obstacle
 
 pytestmark = [
     pytest.mark.process,

@@ -9,7 +9,7 @@ from tests.process.conftest import PROGRAMS
 from tests.process.run.test_gate import WITHOUT_PRIVILEGES
 from tests.process.run.test_gate import pytestmark as of_gate
 from tests.process.run.test_random_forks import differences, lines_by_process
-from weft.cli.demo.cluster import COORDINATOR
+from weft.config.cluster_variables import COORDINATOR
 
 pytestmark = [*of_gate, pytest.mark.timeout(1200)]
 

@@ -15,8 +15,8 @@ import pytest
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, SharedPool, lines_of_program
 from weft.cli.demo.crew import Child
-from weft.cli.run.leftovers import FOLDER
-from weft.cli.run.swap import find_swap_obstacle
+from weft.jobs.swap.launch import find_swap_obstacle
+from weft.jobs.swap.leftovers import FOLDER
 
 pytestmark = [
     pytest.mark.process,
@@ -42,7 +42,7 @@ def processes_of(run: Child) -> dict[str, int]:
         for line in Path("/proc").glob("[0-9]*/cmdline"):
             with suppress(OSError):  # It has ended.
                 words = line.read_bytes().decode().split("\0")
-                if f"weft.cli.run.{module}" in words and f"/{run.pid}-" in words[-2]:
+                if f"weft.jobs.{module}" in words and f"/{run.pid}-" in words[-2]:
                     found[module] = int(line.parent.name)
     return found
 

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import DEADLINE_S, Pool
-from weft.cli.run.leftovers import FOLDER, alone
-from weft.cli.run.swap import find_swap_obstacle
-from weft.cli.run.swap_file_server import SwapFolder
 from weft.dataplane import Mount
+from weft.jobs.swap.launch import find_swap_obstacle
+from weft.jobs.swap.leftovers import FOLDER, alone
+from weft.jobs.swap.swap_file_server import SwapFolder
 
 pytestmark = [
     pytest.mark.process,

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from harness.waiting import DEADLINE_S, wait_until
-from weft.cli.run.process_tree import descendants
+from weft.jobs.process_tree import descendants
 
 pytestmark = pytest.mark.process
 
 WRAPPERS = {
-    "run": "from weft.cli.run.program import run; run(sys.argv[1:], lambda: None).exit()",
-    "job": "from weft.cli.job.processes import run_command; run_command(sys.argv[1:], os.environ).exit()",
+    "run": "from weft.jobs.program import run; run(sys.argv[1:], lambda: None).exit()",
+    "job": "from weft.jobs.slurm.processes import run_command; run_command(sys.argv[1:], os.environ).exit()",
 }
 PROGRAM = """
 import os, signal, sys

@@ -13,9 +13,10 @@ import pytest
 import weft
 from harness.gpu.driver import VARIABLE, Driver, GpuArray
 from tests.rust_libraries import built_library
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Crew
-from weft.client.uccl import Endpoint
+from weft.client.transfers.uccl import Endpoint
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 from weft.model.grant import http_token
 
 pytestmark = pytest.mark.process

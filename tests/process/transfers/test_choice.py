@@ -15,8 +15,9 @@ import pytest
 import weft
 from harness.waiting import wait_until
 from tests.process.conftest import run_command
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Child, Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 pytestmark = pytest.mark.process
 

@@ -22,8 +22,9 @@ from harness.swap import file_area, swapped_to
 from tests.process.ordinary_user import HOME
 from tests.suites.out_of_memory.confined_run import Outcome, run_confined
 from tests.suites.out_of_memory.jobs import CACHE, Job, prepare, read_jobs
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 _LIMIT_PERCENT = 65
 _RESCUED_PERCENT = 85

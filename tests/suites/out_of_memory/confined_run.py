@@ -12,7 +12,7 @@ import msgspec
 from harness.cgroups import control_group, limit_file
 from tests.process.ordinary_user import USER, as_ordinary_user
 from tests.suites.out_of_memory.jobs import Job, bash
-from weft.cli.run.control_group import ControlGroup
+from weft.jobs.swap.control_group import ControlGroup
 
 _SAMPLE_S = 0.02
 _EXIT_S = 10.0

@@ -27,8 +27,9 @@ from pathlib import Path
 
 from tests.suites.__main__ import LENT_BYTES, SECRET
 from tests.suites.sweep.inputs import write_inputs
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 
 HERE = Path(__file__).parent
 TABLE = tomllib.loads((HERE / "programs.toml").read_text())

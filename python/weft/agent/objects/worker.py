@@ -26,9 +26,9 @@ from typing import Any, Final
 from weft.agent.objects.plan import ReplicaFinding, ReplicationTasks, TaskReport, WantedCopy
 from weft.agent.objects.service import Pace, Stock, no_pace
 from weft.agent.status_log import StatusLog
+from weft.api.client.interfaces import AsyncClock
 from weft.api.fields import copy_fields
 from weft.api.heartbeat import FindingReport, StoreReport, StoreTarget
-from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.constants import ERROR_LENGTH_MAX, MIB
 from weft.model.errors import ObjectCorrupt, ObjectNotFound, StoreFailed, StoreFull, StoreUnreadable, WeftError
 from weft.model.ids import Generation, NodeId

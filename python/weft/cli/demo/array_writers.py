@@ -9,10 +9,10 @@ from typing import Final
 
 from rich.console import Console
 
-from weft.cli.demo.cluster import COORDINATOR
 from weft.cli.demo.crew import Crew, describe_status
-from weft.cli.failure import CommandFailed
 from weft.client import Cluster, connect
+from weft.config.cluster_variables import COORDINATOR
+from weft.runtime.command_failed import CommandFailed
 
 _NAME: Final = "features"
 _SHAPE: Final = (100_000, 256)

@@ -16,16 +16,16 @@ from rich.console import Console
 
 from weft import config
 from weft.cli.chain_status import describe_margin, member_table
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
-from weft.cli.failure import CommandFailed
 from weft.client import Client
-from weft.cometbft.program import find_program
 from weft.config.chain import spell_member
-from weft.keys.machine_key import KEY_FILE, open_machine_key
+from weft.config.cluster_variables import OWN_SETTINGS
+from weft.config.machine_key import KEY_FILE, open_machine_key
+from weft.ledger.cometbft.program import find_program
 from weft.model.errors import Failed
 from weft.model.grant import http_token
+from weft.runtime.command_failed import CommandFailed
 
 COUNT: Final = 4
 _WAIT_S: Final = 60.0

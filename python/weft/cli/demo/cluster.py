@@ -9,70 +9,10 @@ from types import MappingProxyType
 from msgspec import Struct
 
 from weft.cli.demo.crew import Child, Crew
-from weft.cli.failure import CommandFailed
 from weft.client import Client, CommitteeInfo
 from weft.model.errors import CommitteeNotFound
+from weft.runtime.command_failed import CommandFailed
 
-COORDINATOR = "WEFT_COORDINATOR"
-OWN_SETTINGS = frozenset(
-    {
-        COORDINATOR,
-        "COORDINATOR_HOST",
-        "COORDINATOR_PORT",
-        "DA_AUTH_TOKEN",
-        "DA_NAMESPACE",
-        "DA_NETWORK",
-        "DA_RETRY_COUNT",
-        "DA_RETRY_DELAY_MS",
-        "DA_RPC_URL",
-        "DA_TIMEOUT_MS",
-        "EMERGENCY_DA_URL",
-        "ENABLE_FALLBACK",
-        "FALLBACK_DA_TYPE",
-        "LLORCH_API_TOKEN",
-        "LLORCH_API_TOKEN_FILE",
-        "ORCHD_ADDR",
-        "ORCHESTRATORD_CLOUD_PROFILE",
-        "ORCHESTRATORD_NODE_TIMEOUT_MS",
-        "ORCHESTRATORD_URL",
-        "POOL_MANAGERD_CLOUD_PROFILE",
-        "POOL_MANAGERD_NODE_ID",
-        "QUORUM_SIGNATURE_TIMEOUT_MS",
-        "QUORUM_THRESHOLD",
-        "QUORUM_VALIDATORS",
-        "RECONCILE_BATCH_SIZE",
-        "RECONCILE_MAX_RETRIES",
-        "RECONCILE_PARALLEL",
-        "RECONCILE_RETRY_DELAY_MS",
-        "USE_MOCK_DA",
-        "WEFT_ACK",
-        "WEFT_ADVERTISE",
-        "WEFT_CHAIN",
-        "WEFT_CLUSTER",
-        "WEFT_DATA_DIR",
-        "WEFT_DA_AUTH_HEADER",
-        "WEFT_DA_AUTO_RECONCILE",
-        "WEFT_DA_CHECK_INTERVAL_MS",
-        "WEFT_DA_FAILURE_THRESHOLD",
-        "WEFT_DA_GAS_PRICE",
-        "WEFT_DA_RECOVERY_THRESHOLD",
-        "WEFT_EMERGENCY_DA_TOKEN",
-        "WEFT_ENCRYPTION",
-        "WEFT_JOURNAL",
-        "WEFT_PEERS",
-        "WEFT_QUORUM_TOKEN",
-        "WEFT_RECEIPT_THRESHOLD",
-        "WEFT_REPLICAS",
-        "WEFT_SECRET",
-        "WEFT_SECRET_FILE",
-        "WEFT_SECRET_SOCKET",
-        "WEFT_TLS_CA",
-        "WEFT_TLS_CERT",
-        "WEFT_TLS_KEY",
-        "WEFT_TOKENS",
-    }
-)
-"""Variables that a user may have set for a real cluster. No demo may reach that, its journal or its layers."""
 # How long a process may take to be ready: starting Python, opening a journal, binding a port.
 _START_S = 15.0
 _COMMITTEE_S = 20.0

@@ -13,10 +13,11 @@ from weft.cli.demo.interrupt import demo_failures
 from weft.cli.demo.ledger import ledger
 from weft.cli.demo.receipts import receipts
 from weft.cli.demo.story import run
-from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.failure import failures_as_sentences
 from weft.cli.paths import FilePath
 from weft.dataplane import measure_memory
 from weft.model.sizes import format_size, parse_size
+from weft.runtime.command_failed import CommandFailed
 
 # The region, the writer's copy until it is flushed, and the reader's copy are in memory at the same time.
 _COPIES = 3

@@ -23,8 +23,8 @@ from typing import Self
 
 from weft.cli.demo.interrupt import stop_repeating
 from weft.cli.demo.ports import PortBlock
-from weft.cli.failure import CommandFailed
 from weft.runtime.child_process import end_with_parent
+from weft.runtime.command_failed import CommandFailed
 
 # How long a child may take to end after SIGTERM before it is killed.
 STOP_S = 3.0

@@ -13,15 +13,16 @@ from typing import Final
 import click
 from rich.console import Console
 
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
 from weft.cli.demo.linux import SmallLinux
-from weft.cli.failure import CommandFailed
 from weft.cli.guest.options import find_guest_obstacle
 from weft.client import connect
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 from weft.dataplane import leave_tls
 from weft.model.sizes import format_size
+from weft.runtime.command_failed import CommandFailed
 
 LENDERS: Final = ("ada", "grace", "hedy")
 _LEND_BYTES: Final = 64 << 20

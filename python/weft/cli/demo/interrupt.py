@@ -11,7 +11,8 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
-from weft.cli.failure import CommandFailed, failures_as_sentences, one_sentence
+from weft.cli.failure import failures_as_sentences, one_sentence
+from weft.runtime.command_failed import CommandFailed
 
 _AGAIN_S: Final = 0.2
 

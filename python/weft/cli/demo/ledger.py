@@ -13,13 +13,14 @@ import click
 from msgspec import Struct
 from rich.console import Console
 
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import start_coordinator
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
-from weft.cli.failure import CommandFailed
 from weft.cli.ledger import layer_table
 from weft.client import Client
+from weft.config.cluster_variables import OWN_SETTINGS
 from weft.model.grant import http_token
+from weft.runtime.command_failed import CommandFailed
 
 NAMESPACE = "00" * 19 + "77656674000000000001"
 VALIDATORS = 4
@@ -202,7 +203,7 @@ def _start_witness(crew: Crew, kind: str, number: int, port: int = 0) -> tuple[C
     name = f"{kind}-{number}"
     child = crew.start(
         name,
-        *("-m", "weft.availability.server", kind, "--port", str(port), "--name", name),
+        *("-m", "weft.ledger.availability.server", kind, "--port", str(port), "--name", name),
         *("--data", str(crew.folder / name)),
     )
     return child, child.line_with("listening on", _START_S).rpartition(" ")[2]

@@ -12,7 +12,7 @@ from typing import Final, Self
 
 from msgspec import Struct
 
-from weft.cli.failure import CommandFailed
+from weft.runtime.command_failed import CommandFailed
 
 _PACKAGE: Final = "linux-image-cloud-amd64"
 _APT_S: Final = 120.0

@@ -12,7 +12,7 @@ import socket
 from typing import Final
 
 from weft.cli.doctor.network import is_free
-from weft.cli.failure import CommandFailed
+from weft.runtime.command_failed import CommandFailed
 
 BLOCK_PORTS: Final = 10
 """Ports in a block; no demo has as many nodes."""

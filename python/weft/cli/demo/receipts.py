@@ -13,14 +13,15 @@ import click
 import msgspec
 from rich.console import Console
 
-from weft.cli.demo.cluster import OWN_SETTINGS, wait_for_committee
+from weft.cli.demo.cluster import wait_for_committee
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
-from weft.cli.failure import CommandFailed
 from weft.client import Client, CommitteeInfo
+from weft.config.cluster_variables import OWN_SETTINGS
 from weft.model.errors import ReceiptPending
 from weft.model.grant import http_token
 from weft.model.receipt_file import SignedReceipt
+from weft.runtime.command_failed import CommandFailed
 
 COUNT = 4
 _START_S = 20.0

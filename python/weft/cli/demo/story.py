@@ -20,22 +20,23 @@ from rich.console import Console
 from rich.progress import Progress
 
 from weft.cli.demo.array_writers import show_array
-from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node
+from weft.cli.demo.cluster import DemoNode, start_coordinator, start_node
 from weft.cli.demo.corpus import Corpus, fingerprint
 from weft.cli.demo.crew import Crew, describe_status
 from weft.cli.demo.reader import Reading, ReadSoFar
 from weft.cli.demo.report import progress_bar, show_reading, show_skipped
 from weft.cli.demo.sorter import Step
 from weft.cli.demo.unchanged import REMOTE_BYTES, run_unchanged
-from weft.cli.failure import CommandFailed
-from weft.cli.paging_obstacles import find_mapping_obstacle, pages_by_signals
 from weft.client import Attachment, Cluster, LayoutInfo, connect
+from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
 from weft.dataplane import leave_tls, report_machine
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.constants import PAGE_BYTES
 from weft.model.errors import PageUnavailable
 from weft.model.sizes import format_size
 from weft.model.stripes import STRIPE_BYTES
+from weft.runtime.command_failed import CommandFailed
+from weft.runtime.paging_obstacles import find_mapping_obstacle, pages_by_signals
 
 LENDERS = ("ada", "grace", "hedy")
 REGION = "demo"

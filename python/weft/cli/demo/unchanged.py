@@ -6,13 +6,13 @@ from pathlib import Path
 
 from rich.console import Console
 
-from weft.cli.demo.cluster import COORDINATOR
 from weft.cli.demo.corpus import Corpus
 from weft.cli.demo.crew import Crew, describe_status
 from weft.cli.demo.report import show_skipped
-from weft.cli.failure import CommandFailed
-from weft.cli.run.unservable_programs import find_obstacle
+from weft.config.cluster_variables import COORDINATOR
+from weft.jobs.unservable_programs import find_obstacle
 from weft.model.sizes import format_size
+from weft.runtime.command_failed import CommandFailed
 
 LOCAL_BYTES = 24 << 20
 """What the program may use here."""

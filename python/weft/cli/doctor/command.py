@@ -12,7 +12,7 @@ import click
 from rich.console import Console
 from rich.markup import escape
 
-from weft.cli.connection import PATIENCE_S, coordinator_option, json_option, patience_for
+from weft.cli.connection import coordinator_option, json_option
 from weft.cli.coordinators import probed_overview, write_trouble, writer_url
 from weft.cli.doctor.devices import check_gpu, check_kvm, check_net_plugin, check_rdma
 from weft.cli.doctor.finding import Finding, limited, missing, ok
@@ -28,6 +28,7 @@ from weft.cli.doctor.userfaultfd import check_userfaultfd
 from weft.cli.output import console, print_json
 from weft.cli.protection import describe_protection
 from weft.client import connect
+from weft.client.connection.command_timeout import PATIENCE_S, patience_for
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import PORT_FIRST, PORT_LAST
 from weft.model.errors import ClusterNotFound, WeftError

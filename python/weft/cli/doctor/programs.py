@@ -5,9 +5,10 @@ from typing import Final
 
 from weft.cli.doctor.finding import Finding, missing, ok
 from weft.cli.guest.options import find_guest_obstacle
-from weft.cli.mount import WITHOUT_MOUNT, find_mount_obstacle
-from weft.cli.run.swap import find_swap_obstacle
-from weft.cli.run.unservable_programs import find_obstacle, needs_gate
+from weft.cli.mount import WITHOUT_MOUNT
+from weft.frontends.mount.obstacles import find_mount_obstacle
+from weft.jobs.swap.launch import find_swap_obstacle
+from weft.jobs.unservable_programs import find_obstacle, needs_gate
 
 _PROGRAM: Final = Path("/bin/sh")
 """Any program; nearly all are like it."""

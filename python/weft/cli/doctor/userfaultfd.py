@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from weft.cli.doctor.finding import Finding, limited, missing, ok
-from weft.cli.paging_obstacles import DEVICE, advise_on_kernel_faults, find_userfaultfd_obstacle, pages_by_signals
 from weft.runtime.container import in_container
+from weft.runtime.paging_obstacles import DEVICE, advise_on_kernel_faults, find_userfaultfd_obstacle, pages_by_signals
 
 _NEWER_KERNEL = "use Linux 5.10 or newer, with its updates"
 _EVENTS = ("event_remap", "event_remove", "event_unmap")

@@ -6,14 +6,15 @@ The commands for guests that run already are here: `list`, `send`, `save` and `r
 import click
 
 from weft.cli.connection import json_option, with_cluster
-from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.failure import failures_as_sentences
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
 from weft.client import Cluster
-from weft.client.guest.control_socket import GuestAnswer, GuestRequest, ask_guest
-from weft.client.guest.regions import guest_of, machine_of
+from weft.frontends.guest.control_socket import GuestAnswer, GuestRequest, ask_guest
+from weft.frontends.guest.regions import guest_of, machine_of
 from weft.model.region import GUEST_PREFIX
 from weft.model.sizes import format_size, parse_size
+from weft.runtime.command_failed import CommandFailed
 
 # Much longer than a guest's memory takes over a slow network.
 _SEND_S = 3600.0

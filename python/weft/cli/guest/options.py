@@ -13,17 +13,17 @@ from typing import Any
 import click
 
 from weft.cli.failure import failures_as_sentences
-from weft.cli.paging_obstacles import DEVICE, advise_on_kernel_faults, find_userfaultfd_obstacle
 from weft.client import Cluster
 from weft.client import connect as connect_to
-from weft.client.guest.memory import GUEST_LOCAL_BYTES_MIN
-from weft.client.guest.qemu import PROGRAM as QEMU
-from weft.client.guest.regions import holder_of
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import find_guest_kernel_obstacle, measure_memory, report_machine
+from weft.frontends.guest.memory import GUEST_LOCAL_BYTES_MIN
+from weft.frontends.guest.qemu import PROGRAM as QEMU
+from weft.frontends.guest.regions import holder_of
 from weft.model.errors import BadArgument
 from weft.model.sizes import parse_size
 from weft.runtime.container import in_container, in_pod
+from weft.runtime.paging_obstacles import DEVICE, advise_on_kernel_faults, find_userfaultfd_obstacle
 
 local_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--local", metavar="SIZE", help="The VM's local memory limit; by default half of the free memory."

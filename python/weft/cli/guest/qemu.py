@@ -7,7 +7,6 @@ import sys
 import click
 
 from weft.cli.connection import coordinator_option, replicas_option
-from weft.cli.failure import CommandFailed
 from weft.cli.guest.options import (
     connect_as,
     ended_by_signals,
@@ -15,8 +14,9 @@ from weft.cli.guest.options import (
     local_bytes_of,
     local_option,
 )
-from weft.client.guest.qemu_guest import QemuGuest
 from weft.dataplane import find_guest_kernel_obstacle
+from weft.frontends.guest.qemu_guest import QemuGuest
+from weft.runtime.command_failed import CommandFailed
 
 
 @click.command("qemu", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})

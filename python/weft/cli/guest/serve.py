@@ -8,7 +8,7 @@ import click
 
 from weft.cli.connection import coordinator_option, replicas_option
 from weft.cli.guest.options import connect_as, ended_by_signals, local_bytes_of, local_option
-from weft.client.guest.firecracker import ServedGuest
+from weft.frontends.guest.firecracker import ServedGuest
 from weft.model.sizes import parse_size
 
 _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

@@ -22,6 +22,7 @@ from weft.client.arrays.local_view import local_view
 from weft.client.arrays.lost_writes import refuse_if_written
 from weft.client.arrays.reductions import ArrayReductions
 from weft.client.arrays.spans import is_dense_mask
+from weft.client.connection.session import Session
 from weft.client.fixed_attributes import FixedAttributes
 from weft.client.formats.blocks import BlockSource, Index, bytes_of, read_blocks
 from weft.client.formats.element_types import as_tensor, dtype_of
@@ -30,7 +31,6 @@ from weft.client.formats.saving import counted, producer, suffix_of
 from weft.client.objects.file_target import write_all
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
-from weft.client.session import Session
 from weft.model.array import ArrayDescription
 from weft.model.errors import BadArgument, RegionNotFound
 from weft.model.sizes import format_size

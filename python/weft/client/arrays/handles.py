@@ -12,11 +12,11 @@ from weft.client.arrays.array import Array
 from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.opening import ShapeLike, create_region, describe_array, find_array, find_or_create_array
 from weft.client.arrays.staging import Replaces, check_name, fill, store_array
+from weft.client.connection.session import Session
 from weft.client.formats.element_types import numpy_dtype
 from weft.client.formats.sliceable import sliceable_source
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Region
-from weft.client.session import Session
 from weft.model.errors import AttachmentConflict, BadArgument, RegionSealed
 from weft.model.region import Replicas
 

@@ -5,13 +5,13 @@ import os
 import weakref
 from functools import partial
 
-from weft.client.periodic import PeriodicTasks
+from weft.client.connection.session import Session
 from weft.client.regions import worker_exit
 from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.lease_renewal import LEASE_RENEW_MS
 from weft.client.regions.undetached_attachments import RELEASE_PATIENCE_S
-from weft.client.session import Session
 from weft.model.errors import AttachmentNotFound, RegionNotFound, WeftError
+from weft.runtime.periodic import PeriodicTasks
 
 _log = logging.getLogger(__name__)
 

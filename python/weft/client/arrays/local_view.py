@@ -11,10 +11,10 @@ from numpy.typing import NDArray
 from weft.client.arrays.copying import progress, read_selection
 from weft.client.arrays.indexing import select
 from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.connection.session import Session
 from weft.client.formats.blocks import bytes_of
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Mode, Region
-from weft.client.session import Session
 from weft.dataplane import measure_memory, report_machine
 from weft.model.errors import ArrayTooLarge, NoPrivilege, NotSupported, RegionNotFound
 from weft.model.sizes import format_size, parse_size

@@ -12,10 +12,10 @@ import numpy as np
 from numpy.typing import DTypeLike
 
 from weft.api.regions import RegionInfo
+from weft.client.connection.session import Session
 from weft.client.formats.element_types import descr_of, dtype_of
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_room
-from weft.client.session import Session
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import ArrayTooLarge, BadArgument, CapacityExceeded, RegionExists, RegionNotFound, RegionNotReady
 from weft.model.region import Replicas

@@ -1,4 +1,7 @@
-"""Fills a region under a temporary name, and gives it its real name when it is complete. See `core/shared_value.py`."""
+"""Fills a region under a temporary name, and gives it its real name when it is complete.
+
+See `ledger/core/shared_value.py`.
+"""
 
 import re
 import secrets
@@ -14,12 +17,12 @@ from weft.client.arrays.copying import progress, write_selection
 from weft.client.arrays.indexing import select
 from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.opening import create_region, describe_array
+from weft.client.connection.session import Session
 from weft.client.formats.blocks import BlockSource, prefetched
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.deletion import fence_deleted
 from weft.client.regions.holder_lock import HolderLock, region_key
 from weft.client.regions.region import Region
-from weft.client.session import Session
 from weft.model.array import ArrayDescription
 from weft.model.errors import RegionExists, RegionNotFound
 from weft.model.ids import parse_region_name

@@ -9,7 +9,7 @@ from typing import Any
 from weft.client.datasets.http_source import unmasked_http_failures
 from weft.client.datasets.source import UNKNOWN_NS, Info, Source, SourceFile, digest
 from weft.client.datasets.url_source import UrlSource
-from weft.client.regions import forked_children
+from weft.runtime import forked_children
 
 
 class ArchiveSource(Source):

@@ -5,14 +5,14 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final
 
+from weft.client.connection.session import Session
 from weft.client.datasets.file_version import FileVersion
 from weft.client.datasets.metadata import Metadata
 from weft.client.datasets.reader import Reader
 from weft.client.datasets.shared_store import SharedStore
 from weft.client.datasets.source import Source
-from weft.client.regions import forked_children
-from weft.client.session import Session
 from weft.model.errors import BadArgument
+from weft.runtime import forked_children
 
 DEFAULT_CACHE: Final = "datasets"
 DEFAULT_TTL_S: Final = 0.0

@@ -15,6 +15,7 @@ from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.utils import tokenize
 
 from weft.client.cluster import Cluster, connect
+from weft.client.connection.security import current_secret
 from weft.client.datasets.archive_source import ArchiveSource
 from weft.client.datasets.arrow_exit import wait_for_arrow_threads
 from weft.client.datasets.cached_file import CachedFile
@@ -25,7 +26,6 @@ from weft.client.datasets.reader import Reader
 from weft.client.datasets.source import Uncacheable, warn_once
 from weft.client.datasets.source_selection import source_of
 from weft.client.datasets.url_source import LayeredSource, UrlSource, protocols_of
-from weft.client.security import current_secret
 from weft.model.errors import BadArgument
 from weft.model.url_redaction import redacted_errors
 

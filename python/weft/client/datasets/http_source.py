@@ -30,8 +30,8 @@ from weft.client.datasets.source import (
     machine_id,
 )
 from weft.client.datasets.url_source import NAMES_THIS_HOST, UrlSource
-from weft.client.regions import forked_children
 from weft.model.url_redaction import redact
+from weft.runtime import forked_children
 
 _SELECTS_CONTENT: Final = ("auth", "base_url", "cookies", "data", "headers", "json", "params", "proxy")
 _ERROR_NUMBERS: Final = {401: errno.EACCES, 403: errno.EACCES, 404: errno.ENOENT}

@@ -13,7 +13,7 @@ from typing import Final
 from weft.client.datasets.listing import Listing, encode_listing
 from weft.client.datasets.shared_store import SharedStore
 from weft.client.datasets.source import Info, Source, Uncacheable, digest
-from weft.client.regions import forked_children
+from weft.runtime import forked_children
 
 KERNEL_PART: Final = 0.2
 """The part of the TTL for which the kernel caches a mount's attributes. The pool and this process share the rest."""

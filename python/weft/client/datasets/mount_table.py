@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from weft.client.datasets.source import digest, machine_id
 from weft.client.datasets.statx import unique_mount_id
-from weft.client.regions import forked_children
+from weft.runtime import forked_children
 from weft.runtime.mountinfo import parse_mountinfo
 
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")

@@ -15,11 +15,11 @@ from itertools import groupby
 from typing import Final
 
 from weft.client.cache_link import CacheLink
-from weft.client.periodic import PeriodicTasks
-from weft.client.regions import forked_children
-from weft.client.session import Session
+from weft.client.connection.session import Session
 from weft.dataplane import CacheClient
 from weft.model.errors import InvalidField, WeftError
+from weft.runtime import forked_children
+from weft.runtime.periodic import PeriodicTasks
 
 _PATIENCE_MS: Final = 3_000
 """Far longer than for other caches: a busy lender still answers sooner than the source does to every host."""

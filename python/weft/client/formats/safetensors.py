@@ -14,6 +14,7 @@ from typing import Any, BinaryIO, Final, NamedTuple
 import msgspec
 import numpy as np
 
+from weft.api.client.type_info import prepared
 from weft.client.formats.blocks import Block, BlockSource, Shape, read_blocks
 from weft.client.formats.doubts import Doubt
 from weft.client.formats.element_types import numpy_dtype
@@ -21,7 +22,6 @@ from weft.client.formats.location import Location, check_shape, check_size, read
 from weft.client.formats.npy import read_block, write_elements
 from weft.client.formats.recognition import format_of
 from weft.client.objects.file_target import Write
-from weft.coordinator_client.type_info import prepared
 from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument
 from weft.model.text_files import decode_text

@@ -10,8 +10,8 @@ enough, the name of a removed object would soon stand for an unrelated one, whos
 import re
 from typing import Final
 
-from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.flow import Flow
+from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.flow import Flow
 from weft.model.errors import BadArgument, InvalidField, NotFound, ObjectNotFound
 from weft.model.object import ObjectHash, parse_object_hash
 from weft.model.object_name import parse_object_name

@@ -22,8 +22,10 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from weft.api.client.flow import Flow, Pause, now
 from weft.api.names import NameInfo
 from weft.api.objects import NOT_LISTED_YET, ObjectInfo, ObjectTargets
+from weft.client.connection.session import Session
 from weft.client.objects.file_target import fetch_into_file, fetch_into_path, writable_bytes
 from weft.client.objects.object_content import (
     BufferSink,
@@ -45,8 +47,6 @@ from weft.client.objects.object_names import (
     without_scheme,
 )
 from weft.client.objects.object_reader import ObjectReader, StoredFile
-from weft.client.session import Session
-from weft.coordinator_client.flow import Flow, Pause, now
 from weft.dataplane import Holder, Sink, Source, retry_transfer
 from weft.dataplane.buffers import memory_of
 from weft.dataplane.connector import Connector

@@ -17,14 +17,13 @@ from typing import Final, NamedTuple
 from msgspec import structs
 
 from weft.api.arrays import ArrayGrant, ArrayGrantBody
+from weft.api.client.coordinator_api import endpoint_records
 from weft.api.regions import ExtentInfo, LayoutInfo, RegionInfo
-from weft.client.local_nodes import prefer_loopback
-from weft.client.regions import forked_children
+from weft.client.connection.endpoint import transport_settings
+from weft.client.connection.local_nodes import prefer_loopback
+from weft.client.connection.session import Session
 from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import LenderTransports
-from weft.client.session import Session
-from weft.client.transfers.endpoint import transport_settings
-from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import ArrayAccess, ArrayChannel
 from weft.dataplane.outage import wait_out
 from weft.model.errors import (
@@ -45,6 +44,7 @@ from weft.model.errors import (
     WeftError,
 )
 from weft.model.version import VERSION
+from weft.runtime import forked_children
 
 Ranges = tuple[int, list[object], int]
 """A base offset, axes, and the bytes of each run: `Selection` in `rust/transport/src/array/selection.rs`."""

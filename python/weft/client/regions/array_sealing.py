@@ -6,8 +6,8 @@ If this process dies meanwhile, sealing again finishes the work.
 from contextlib import suppress
 
 from weft.api.regions import RegionInfo
+from weft.client.connection.session import Session
 from weft.client.regions.array_link import ArrayLink, RegionKey
-from weft.client.session import Session
 from weft.model.errors import RegionNotSealed
 from weft.model.stripes import STRIPE_BYTES
 

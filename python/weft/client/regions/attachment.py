@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, SupportsIndex
 
-from weft.client.regions import forked_children, notebook_cells, worker_exit
+from weft.client.regions import notebook_cells, worker_exit
 from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.lease_renewal import Lease, flush_and_refuse_writes, flush_with_failover, start_renewal
 from weft.client.regions.region_transports import Lender
@@ -27,6 +27,7 @@ from weft.dataplane import FaultStats, RegionMemory
 from weft.model.durations import timeout_in_ms
 from weft.model.errors import BadArgument, WeftError
 from weft.model.sizes import parse_size
+from weft.runtime import forked_children
 
 if TYPE_CHECKING:
     from collections.abc import Buffer

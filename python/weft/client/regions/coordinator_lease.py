@@ -3,13 +3,13 @@
 import contextlib
 from collections.abc import Callable
 
+from weft.api.client.coordinator_api import ATTACH_PATIENCE_S, endpoint_records
 from weft.api.regions import AttachmentOpenedBody, FaultCounts, FaultsBody
-from weft.client.local_nodes import prefer_loopback
+from weft.client.connection.local_nodes import prefer_loopback
+from weft.client.connection.session import Session
 from weft.client.regions.leased_memory import FollowedMemory
 from weft.client.regions.region_layout import LayoutFollower, lenders_of
 from weft.client.regions.region_transports import Lender, LenderTransports
-from weft.client.session import Session
-from weft.coordinator_client.coordinator_api import ATTACH_PATIENCE_S, endpoint_records
 from weft.model.errors import AttachmentNotFound, RegionNotFound, WeftError
 
 

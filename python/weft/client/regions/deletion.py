@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Final
 
 from weft.api.regions import RegionInfo, ReplicaInfo
-from weft.client.local_nodes import prefer_loopback
-from weft.client.session import Session
+from weft.client.connection.local_nodes import prefer_loopback
+from weft.client.connection.session import Session
 from weft.dataplane import ArrayAccess, ArrayChannel
 from weft.model.attachment import Mode, Right
 from weft.model.errors import Misconfigured, WeftError

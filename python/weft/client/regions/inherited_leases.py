@@ -13,10 +13,10 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-from weft.client.periodic import PeriodicTasks
 from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.lease_renewal import Lease
 from weft.model.errors import WeftError
+from weft.runtime.periodic import PeriodicTasks
 
 _log = logging.getLogger(__name__)
 

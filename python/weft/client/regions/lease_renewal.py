@@ -9,11 +9,11 @@ import weakref
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from weft.client.periodic import PeriodicTasks
 from weft.client.regions.leased_memory import FollowedMemory
 from weft.client.regions.region_transports import Lender
 from weft.dataplane import RegionMemory
 from weft.model.errors import AttachmentNotFound, WeftError
+from weft.runtime.periodic import PeriodicTasks
 
 LEASE_RENEW_MS: Final = 600_000
 """How often a program renews an attachment's lease. The lease lasts an hour, so five renewals may be lost."""

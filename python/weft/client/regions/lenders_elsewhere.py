@@ -2,7 +2,7 @@
 
 import socket
 
-from weft.client.session import Session
+from weft.client.connection.session import Session
 
 
 def describe_lack(session: Session) -> str | None:

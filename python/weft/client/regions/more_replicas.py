@@ -4,7 +4,7 @@ import time
 from typing import Final
 
 from weft.api.regions import RegionInfo
-from weft.client.session import Session
+from weft.client.connection.session import Session
 from weft.model.errors import TimedOut
 
 _WAIT_S: Final = 60.0

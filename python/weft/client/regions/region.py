@@ -11,9 +11,13 @@ from typing import Final, Literal, Self, get_args
 
 from msgspec import Struct
 
+from weft.api.client.coordinator_api import endpoint_records
+from weft.api.client.flow import Flow
 from weft.api.regions import CompressedUse, FaultsBody, LayoutInfo, RegionInfo
+from weft.client.connection.endpoint import transport_settings
+from weft.client.connection.local_nodes import prefer_loopback
+from weft.client.connection.session import Session
 from weft.client.fixed_attributes import FixedAttributes
-from weft.client.local_nodes import prefer_loopback
 from weft.client.regions import notebook_cells
 from weft.client.regions.array_sealing import complete_seal
 from weft.client.regions.attachment import Attachment, kept_by_arrays
@@ -24,10 +28,6 @@ from weft.client.regions.inherited_leases import is_left_to_descendants
 from weft.client.regions.private_page_storage import serve_places
 from weft.client.regions.region_layout import bands_of, copies_of, lenders_of, replicas_of
 from weft.client.regions.temporary_regions import end_abandoned_regions
-from weft.client.session import Session
-from weft.client.transfers.endpoint import transport_settings
-from weft.coordinator_client.coordinator_api import endpoint_records
-from weft.coordinator_client.flow import Flow
 from weft.dataplane import RegionMemory
 from weft.dataplane.region_errors import name_region
 from weft.model.attachment import LOCAL_BYTES_MIN

@@ -20,10 +20,10 @@ from weft.api.regions import (
     RegionInfo,
     ReplicaInfo,
 )
-from weft.client.regions import forked_children
+from weft.client.connection.session import Session
 from weft.client.regions.leased_memory import Bands, Extents, FollowedMemory
 from weft.client.regions.region_transports import LenderTransports
-from weft.client.session import Session
+from weft.runtime import forked_children
 
 
 def bands_of(layout: LayoutInfo) -> Bands:

@@ -12,8 +12,11 @@ from typing import Any, Final
 import msgspec
 
 from weft import config
+from weft.api.client.coordinator_api import endpoint_records
 from weft.api.regions import AttachmentOpenedBody, CompressedUse, FaultsBody, JobUse, RegionInfo
-from weft.client.local_nodes import prefer_loopback
+from weft.client.connection.endpoint import transport_settings
+from weft.client.connection.local_nodes import prefer_loopback
+from weft.client.connection.session import Session
 from weft.client.regions.coordinator_lease import CoordinatorLease
 from weft.client.regions.holder_lock import HolderLock, region_key
 from weft.client.regions.lease_renewal import start_renewal
@@ -22,9 +25,6 @@ from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import Lender
 from weft.client.regions.temporary_regions import with_room
 from weft.client.regions.undetached_attachments import release_lease
-from weft.client.session import Session
-from weft.client.transfers.endpoint import transport_settings
-from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import RdmaRecord
 from weft.model.errors import CapacityExceeded
 

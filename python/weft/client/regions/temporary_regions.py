@@ -10,11 +10,11 @@ import os
 from collections.abc import Callable, Collection
 
 from weft import config
+from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.flow import Flow
+from weft.client.connection.session import Session
 from weft.client.regions.holder_lock import all_abandoned, forget, region_key
 from weft.client.regions.region_layout import is_moving
-from weft.client.session import Session
-from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.flow import Flow
 from weft.model.errors import AttachmentNotFound, CapacityExceeded, RegionNotFound, TimedOut
 
 

@@ -12,13 +12,13 @@ import os
 import sys
 import time
 
-from weft.client.periodic import PeriodicTasks
 from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.inherited_leases import release_after_descendants
 from weft.client.regions.lease_renewal import Lease, flush_and_refuse_writes
 from weft.dataplane import RegionMemory, fail_at_exit
 from weft.model.constants import TRANSFER_BYTES_PER_S_MIN
 from weft.model.errors import WeftError
+from weft.runtime.periodic import PeriodicTasks
 
 _log = logging.getLogger(__name__)
 

@@ -11,8 +11,11 @@ from typing import Any, Final
 
 from msgspec import structs
 
+from weft.api.client.coordinator_api import endpoint_records
 from weft.api.regions import AttachmentOpenedBody
-from weft.client.local_nodes import prefer_loopback
+from weft.client.connection.endpoint import transport_settings
+from weft.client.connection.local_nodes import prefer_loopback
+from weft.client.connection.session import Session
 from weft.client.regions.coordinator_lease import CoordinatorLease
 from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.lease_renewal import start_renewal, with_failover
@@ -21,9 +24,6 @@ from weft.client.regions.region import refuse_damaged
 from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import Lender
 from weft.client.regions.undetached_attachments import RELEASE_PATIENCE_S, release_lease
-from weft.client.session import Session
-from weft.client.transfers.endpoint import transport_settings
-from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import RdmaRecord, RegionPages
 from weft.dataplane.region_errors import name_region, naming_region
 from weft.model.constants import PAGE_BYTES

@@ -11,11 +11,11 @@ import pyarrow as pa
 
 from weft.client.arrays.copying import progress
 from weft.client.arrays.staging import Replaces, staged
+from weft.client.connection.session import Session
 from weft.client.formats.blocks import prefetched
 from weft.client.formats.doubts import Doubt
 from weft.client.formats.location import WriteOnlyFile
 from weft.client.formats.tables import TableSource
-from weft.client.session import Session
 from weft.client.sharing.arrow_values import compacted, unsafe_extension
 from weft.client.sharing.stored_form import Packer
 from weft.client.sharing.values import node_of

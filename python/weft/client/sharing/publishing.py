@@ -9,9 +9,9 @@ import numpy as np
 from weft.client.arrays.copying import progress
 from weft.client.arrays.local_view import local_copy, paged_view, preferred_copy
 from weft.client.arrays.staging import check_name, staged
+from weft.client.connection.session import Session
 from weft.client.regions.array_link import ArrayLink
 from weft.client.regions.region import Region
-from weft.client.session import Session
 from weft.client.sharing.stored_form import Bytes, Packer, Write
 from weft.client.sharing.values import node_of, root_of, stored_value, value_of
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription

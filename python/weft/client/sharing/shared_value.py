@@ -7,6 +7,7 @@ from typing import Any, Final
 from weft.api.regions import RegionInfo
 from weft.client.arrays.copying import progress
 from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.connection.session import Session
 from weft.client.fixed_attributes import FixedAttributes
 from weft.client.formats.blocks import BlockSource
 from weft.client.formats.location import Location, PathOrUrl
@@ -14,7 +15,6 @@ from weft.client.formats.safetensors import Tensors
 from weft.client.formats.saving import TABLE_SUFFIXES, counted, producer, suffix_of
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Region
-from weft.client.session import Session
 from weft.client.sharing.publishing import find_shared, open_shared
 from weft.client.sharing.stored_arrays import outline_of
 from weft.dataplane import report_machine

@@ -12,11 +12,11 @@ from numpy.typing import NDArray
 from weft.client.arrays.copying import read_selection
 from weft.client.arrays.indexing import select
 from weft.client.arrays.staging import Replaces, fill, staged
+from weft.client.connection.session import Session
 from weft.client.formats.blocks import BlockSource, Index, Shape, bytes_of, read_blocks
 from weft.client.formats.element_types import descr_of, dtype_of
 from weft.client.formats.location import check_shape
 from weft.client.regions.array_link import ArrayLink
-from weft.client.session import Session
 from weft.client.sharing.stored_form import HEAD_BYTES, Node, Packer, Unpacker, manifest_end
 from weft.client.sharing.values import node_of, stored_value, value_of
 from weft.model.array import ArrayDescription

@@ -23,13 +23,13 @@ from collections.abc import Callable
 from typing import Final
 
 from weft import config
+from weft.api.client.coordinator_api import CoordinatorApi
 from weft.api.heartbeat import ALL_ENDPOINTS_MAX, BEAT_WAIT_MS, PEERS_REPORTED_MAX, BeatBody, Observations, PeerReport
 from weft.api.nodes import NodeBody
-from weft.client.announced_address import choose_addresses, find_host
-from weft.client.security import rdma_choice
-from weft.client.session import Session
-from weft.client.transfers.endpoint import transport_settings
-from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.client.connection.announced_address import choose_addresses, find_host
+from weft.client.connection.endpoint import transport_settings
+from weft.client.connection.security import rdma_choice
+from weft.client.connection.session import Session
 from weft.dataplane import RdmaRecord, prepare_rdma
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports, TransportReport

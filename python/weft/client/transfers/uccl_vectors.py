@@ -1,4 +1,4 @@
-"""Helps the calls of `weft.client.uccl` that move several ranges at once: their arguments, and their transfers."""
+"""Helps the calls of `weft.uccl` that move several ranges at once: their arguments, and their transfers."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -6,18 +6,18 @@ from typing import Final
 
 import msgspec
 
-from weft.cometbft.interface import TRANSACTION_BYTES_MAX
 from weft.coordinator.chain.blocks import Decided, Head, decide_block
 from weft.coordinator.chain.cache import ChainCache, Checkpoint
 from weft.coordinator.chain.requests import Request, open_request
 from weft.coordinator.chain.writer import ChainWriter
-from weft.core.replay import follow
-from weft.journal import Journal
+from weft.ledger.cometbft.interface import TRANSACTION_BYTES_MAX
+from weft.ledger.core.replay import follow
+from weft.ledger.journal import Journal
 from weft.model.batch import unseal
 from weft.model.chain import Chain
 from weft.model.ids import Position
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 AHEAD_MS_MAX: Final = 60_000
 """How far a proposer's clock may be ahead. There is no bound below, or a delayed proposal would never become valid."""

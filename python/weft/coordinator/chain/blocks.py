@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from weft.coordinator.chain.requests import Request, Submitted, spell_secret
 from weft.coordinator.writer.deciding import PUBLISHER
 from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, spell_cause
-from weft.core.decision_context import CHANCE_BYTES, DecisionContext
-from weft.core.dispatch import apply, decide
-from weft.core.state import Draft, State
+from weft.ledger.core.decision_context import CHANCE_BYTES, DecisionContext
+from weft.ledger.core.dispatch import apply, decide
+from weft.ledger.core.state import Draft, State
 from weft.model import commands
 from weft.model.actor import parse_actor
 from weft.model.batch import Batch, Entry

@@ -18,19 +18,19 @@ import msgspec
 
 from weft.coordinator.chain.blocks import ChainMarks, first_marks
 from weft.coordinator.writer.writer import REPLAY_BATCHES_MAX
-from weft.core.replay import follow
-from weft.core.snapshot import Answered, Snapshot, parse_snapshot, restore
-from weft.core.state import State
-from weft.journal import Journal
-from weft.journal.repeated_requests import REPEAT_WINDOW_COUNT, find_answers
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.core.replay import follow
+from weft.ledger.core.snapshot import Answered, Snapshot, parse_snapshot, restore
+from weft.ledger.core.state import State
+from weft.ledger.journal import Journal
+from weft.ledger.journal.repeated_requests import REPEAT_WINDOW_COUNT, find_answers
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.chain import Chain
 from weft.model.digest_encoding import Digest, canonical_bytes
 from weft.model.errors import BadSignature, JournalDamaged, JournalFailed, JournalLocked, SnapshotFailed
 from weft.model.ids import Position
 from weft.model.remedy import with_remedy
-from weft.receipts import Domain, SigningKey, verify
-from weft.telemetry import Log
+from weft.model.signing_keys import Domain, SigningKey, verify
+from weft.runtime.telemetry import Log
 
 _FRAME: Final = struct.Struct("<64sI")
 """The signature and the length of a checkpoint."""

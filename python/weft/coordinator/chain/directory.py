@@ -12,24 +12,24 @@ from pathlib import Path
 from typing import Final
 
 from weft import config
-from weft.cometbft.engine import CometEngine
-from weft.cometbft.home import DATA, listen_host, write_home
-from weft.cometbft.program import find_program
+from weft.api.client.encryption import CoordinatorEncryption
+from weft.api.client.interfaces import AsyncHttp
 from weft.config.chain import CHAIN_FILE, VARIABLE, check_rules, stored_chain, write_chain
+from weft.config.machine_key import read_machine_key
 from weft.coordinator.chain.cache import ChainCache
 from weft.coordinator.chain.requests import chain_key
 from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.cluster_keys import ClusterKeys
-from weft.coordinator_client.encryption import CoordinatorEncryption
-from weft.coordinator_client.interfaces import AsyncHttp
-from weft.journal.sqlite import TAIL_NOTE, SqliteJournal
-from weft.journal.tail_note import read_tail
-from weft.keys.machine_key import read_machine_key
+from weft.ledger.cometbft.engine import CometEngine
+from weft.ledger.cometbft.home import DATA, listen_host, write_home
+from weft.ledger.cometbft.program import find_program
+from weft.ledger.journal.sqlite import TAIL_NOTE, SqliteJournal
+from weft.ledger.journal.tail_note import read_tail
 from weft.model.chain import Chain, ChainMember
 from weft.model.errors import Misconfigured
 from weft.model.remedy import with_remedy
-from weft.receipts import SigningKey
-from weft.telemetry import Log
+from weft.model.signing_keys import SigningKey
+from weft.runtime.telemetry import Log
 
 FOLDER: Final = "chain"
 
@@ -65,7 +65,7 @@ async def open_member(
     cache, own_env = cache_of(chain, directory, keys.publisher), {**env, "WEFT_DATA_DIR": str(directory)}
 
     def connect(url: str) -> AsyncHttp:
-        from weft.coordinator_client.http import AsyncHttpxHttp  # Only a member needs it, and it is slow to import.
+        from weft.api.client.http import AsyncHttpxHttp  # Only a member needs it, and it is slow to import.
 
         encryption = CoordinatorEncryption(url, keyring=lambda: keys.keyring, env=own_env)
         return AsyncHttpxHttp(url, encryption=encryption, fails_over=False, is_trusted=False)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from weft import config
 from weft.config.chain import CHAIN_FILE, host_and_port, parse_member, stored_chain, write_chain
+from weft.config.chain_membership import with_secret
 from weft.config.used_journals import last_used_shared_journal
 from weft.coordinator.chain.directory import cache_of, member_key
 from weft.coordinator.exposure import check_new_credentials
@@ -14,22 +15,21 @@ from weft.coordinator.recovery.rebuild import SHARED_LOCK
 from weft.coordinator.writer.leader_election import TERM_PULSE_MS
 from weft.coordinator.writer.snapshots import Snapshots
 from weft.coordinator.writer.writer import Writer
-from weft.core.snapshot import Answered, describe, parse_snapshot, restore, snapshot_bytes
-from weft.core.state import State
-from weft.journal import MemoryJournal, SharedJournal, SqliteJournal, open_shared_journal
-from weft.journal.authentication import AuthenticatedJournal
-from weft.journal.lock import ProcessLock
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import FILE_NAME
-from weft.keys.chain_membership import with_secret
+from weft.ledger.core.snapshot import Answered, describe, parse_snapshot, restore, snapshot_bytes
+from weft.ledger.core.state import State
+from weft.ledger.journal import MemoryJournal, SharedJournal, SqliteJournal, open_shared_journal
+from weft.ledger.journal.authentication import AuthenticatedJournal
+from weft.ledger.journal.lock import ProcessLock
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.sqlite import FILE_NAME
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.chain import MEMBERS_MIN, Chain, ChainMember
 from weft.model.constants import COORDINATORS_MAX
 from weft.model.errors import JournalDamaged, Misconfigured
 from weft.model.escaping import quote_word
 from weft.model.keyring import Phase
-from weft.receipts.publisher_key import PublisherKey
 from weft.runtime.interfaces import Clock, Random
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 
 async def found_chain(

@@ -9,9 +9,9 @@ from weft.coordinator.chain.application import ChainApplication
 from weft.coordinator.chain.writer import ChainPorts, ChainWriter
 from weft.coordinator.chain.writer_watch import WriterWatch
 from weft.model.access import fingerprint
-from weft.receipts import Domain, verify
+from weft.model.signing_keys import Domain, verify
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 _BEHIND_MAX: Final = 2
 """Blocks that a healthy member may lack while it is asked."""

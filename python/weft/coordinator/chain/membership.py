@@ -5,9 +5,9 @@ from typing import Any, NamedTuple
 
 from weft import config
 from weft.config.chain import find_chain, host_and_port
+from weft.config.chain_membership import enter_chain
 from weft.config.coordinator import listen_address
 from weft.config.reading import parse_path
-from weft.keys.chain_membership import enter_chain
 from weft.model.chain import Chain, ChainMember
 from weft.model.errors import Misconfigured
 

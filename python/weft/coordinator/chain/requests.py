@@ -11,8 +11,7 @@ from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import BadSignature
 from weft.model.ids import NodeId, Term
-from weft.receipts import SEED_BYTES, Domain, PublicKey, SigningKey, verify
-from weft.receipts.signing_keys import SIGNATURE_BYTES
+from weft.model.signing_keys import SEED_BYTES, SIGNATURE_BYTES, Domain, PublicKey, SigningKey, verify
 
 
 class Submitted(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

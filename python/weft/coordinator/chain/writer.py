@@ -14,27 +14,27 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from weft.cometbft.interface import TRANSACTION_BYTES_MAX, Engine
+from weft.api.client.interfaces import AsyncHttp
 from weft.coordinator.chain.blocks import OF_ANY_MEMBER, ChainMarks, Outcome
 from weft.coordinator.chain.cache import Cached, ChainCache
 from weft.coordinator.chain.requests import Request, Submitted, sign_request
 from weft.coordinator.writer.deciding import Pending
 from weft.coordinator.writer.idempotency import RepeatWindow
 from weft.coordinator.writer.writer import BATCH_COMMANDS_MAX, Writer
-from weft.coordinator_client.interfaces import AsyncHttp
-from weft.core.command_fields import check_fields
-from weft.core.dispatch import NEEDS_SILENT_NODES
-from weft.core.state import Draft
-from weft.journal.repeated_requests import MARK
+from weft.ledger.cometbft.interface import TRANSACTION_BYTES_MAX, Engine
+from weft.ledger.core.command_fields import check_fields
+from weft.ledger.core.dispatch import NEEDS_SILENT_NODES
+from weft.ledger.core.state import Draft
+from weft.ledger.journal.repeated_requests import MARK
 from weft.model.batch import SealedBatch
 from weft.model.chain import Chain
 from weft.model.commands import Command
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import WeftError
 from weft.model.ids import NodeId, Term
-from weft.receipts import SigningKey
+from weft.model.signing_keys import SigningKey
 from weft.runtime.interfaces import Clock, Random
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 _REQUEST_BYTES_MAX: Final = TRANSACTION_BYTES_MAX - 128
 """The rest is for the signature, and for numbers that grow."""

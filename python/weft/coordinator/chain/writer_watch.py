@@ -9,10 +9,10 @@ from collections.abc import Callable
 from typing import Final
 
 from weft.api.chain import ChainPoll, MemberState
+from weft.api.client.call import ApiCall, as_request, parse
+from weft.api.client.interfaces import AsyncHttp
 from weft.coordinator.chain.writer import ChainPorts, ChainWriter
 from weft.coordinator.writer.changes import Changes
-from weft.coordinator_client.call import ApiCall, as_request, parse
-from weft.coordinator_client.interfaces import AsyncHttp
 from weft.model.ids import Term
 from weft.runtime.interfaces import Clock
 

@@ -4,7 +4,7 @@ from typing import Final, NamedTuple
 
 from weft.model.receipt import Committee
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 FAULT_MS: Final = 60_000
 """How long such a member is left out. It may have been repaired since, and a new bad share costs little."""

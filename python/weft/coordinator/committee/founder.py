@@ -24,11 +24,11 @@ from weft.coordinator.committee.messages import (
 from weft.coordinator.committee.peer_keys import PeerKeys
 from weft.coordinator.committee.proposer import Proposer
 from weft.coordinator.committee.vault import Vault
+from weft.ledger.receipts.verification import check_handover, handover_statement
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import CommitteeFailed, Misconfigured, WeftError
 from weft.model.ids import ClusterId
 from weft.model.receipt import THRESHOLD_MIN, Committee, Member
-from weft.receipts.verification import check_handover, handover_statement
 from weft.runtime.interfaces import Random
 
 _SUCCESSOR: Final = "successor"

@@ -22,12 +22,12 @@ from weft.coordinator.committee.messages import (
     Post,
     read_reply,
 )
+from weft.coordinator.committee.sealed_secrets import NONCE_BYTES, decrypt_from, encrypt_for
 from weft.coordinator.committee.vault import Vault
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import CommitteeNotFound, VoteRefused
 from weft.model.ids import ClusterId
 from weft.model.receipt import COMMITTEE_MEMBERS_MAX, Committee
-from weft.receipts.sealed_secrets import NONCE_BYTES, decrypt_from, encrypt_for
 from weft.runtime.interfaces import Random
 
 SHARES_MAX: Final = 256
@@ -55,7 +55,7 @@ class KeySession:
     __slots__ = ("begun", "founder", "generation", "member")
 
     def __init__(self, begun: BeginKey, founder: bytes, member: int) -> None:
-        from weft.receipts.threshold import KeyGeneration
+        from weft.coordinator.committee.threshold import KeyGeneration
 
         self.begun = begun
         self.founder = founder

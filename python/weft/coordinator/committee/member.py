@@ -41,15 +41,15 @@ from weft.coordinator.committee.messages import (
 )
 from weft.coordinator.committee.peer_keys import PeerKeys
 from weft.coordinator.committee.vault import Vault
-from weft.core.receipt import COMMITTEES_KEPT_MAX, RECEIPTS_RUN_MAX
+from weft.ledger.core.receipt import COMMITTEES_KEPT_MAX, RECEIPTS_RUN_MAX
+from weft.ledger.receipts.verification import tree_of
 from weft.model.errors import BadMessage, VoteRefused, WeftError
 from weft.model.receipt import Claim, Statement
-from weft.receipts.verification import tree_of
 from weft.runtime.interfaces import Clock, Random
 from weft.runtime.waiting import shielded
 
 if TYPE_CHECKING:
-    from weft.receipts.threshold import KeyShare, Nonces
+    from weft.coordinator.committee.threshold import KeyShare, Nonces
 
 _REPLIES_MAX: Final = 4_096
 """Answers kept for repeated requests. A busy committee sends a hundred a second, and repeats come within seconds."""
@@ -143,7 +143,7 @@ class CommitteeMember:
             stored = load_share(self._vault, committee_digest)
             if len(self._shares) >= COMMITTEES_KEPT_MAX:
                 self._shares.clear()
-            from weft.receipts.threshold import KeyShare
+            from weft.coordinator.committee.threshold import KeyShare
 
             loaded = self._shares[committee_digest] = LoadedShare(stored, KeyShare.decode(stored.share))
         return loaded

@@ -20,7 +20,7 @@ from weft.model.errors import BadMessage, BadSignature
 from weft.model.ids import ClusterId
 from weft.model.keyring import Keyring
 from weft.model.receipt import Claim, Member, Statement
-from weft.receipts import Domain, PublicKey, SigningKey, derive_seed, verify
+from weft.model.signing_keys import Domain, PublicKey, SigningKey, derive_seed, verify
 
 MESSAGE_AGE_MS_MAX: Final = 60_000
 """Longer than the clocks of maintained machines differ."""

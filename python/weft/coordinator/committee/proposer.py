@@ -28,7 +28,7 @@ from weft.coordinator.committee.messages import (
     read_reply,
 )
 from weft.coordinator.committee.peers import CommitteePeers, PeerReply
-from weft.core.committee_vote import (
+from weft.ledger.core.committee_vote import (
     ReceiptConsensus,
     Vote,
     VoteState,
@@ -41,7 +41,7 @@ from weft.core.committee_vote import (
 from weft.model.errors import BadShare, CommitteeFailed, VoteRefused, WeftError
 from weft.model.receipt import Claim, Committee, Statement
 from weft.runtime.interfaces import Clock, Random
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 ROUND_MS_MAX: Final = 5_000
 """The time for a vote and its signature, the same as the storage API gives a proposal."""
@@ -233,7 +233,7 @@ class Proposer:
 
     def _is_valid(self, committee: Committee, number: int, commitment: bytes) -> bool:
         """Whether the others can sign with this commitment. They would all refuse an invalid one."""
-        from weft.receipts.threshold import check_commitment
+        from weft.coordinator.committee.threshold import check_commitment
 
         try:
             check_commitment(commitment)
@@ -250,7 +250,7 @@ class Proposer:
         shares: dict[int, bytes],
     ) -> bytes | None:
         """The signature, or None if a share is bad. Its author is remembered and left out from now on."""
-        from weft.receipts.threshold import combine_shares
+        from weft.coordinator.committee.threshold import combine_shares
 
         try:
             return combine_shares(committee.public_shares, commitments, shares, statement.message(sorted(commitments)))

@@ -20,18 +20,18 @@ from weft.coordinator.committee.proposer import Proposer
 from weft.coordinator.committee.vault import Vault
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.core.receipt import RECEIPTS_RUN_MAX, claims_between, current_committee
+from weft.ledger.core.receipt import RECEIPTS_RUN_MAX, claims_between, current_committee
+from weft.ledger.receipts.optimistic import issue_optimistic
+from weft.ledger.receipts.verification import tree_of
 from weft.model.commands import FormCommittee, RecordReceipts
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import WeftError
 from weft.model.receipt import Claim, Committee, Member, SignedRun, Statement
 from weft.model.receipt_file import OptimisticReceipt
+from weft.model.signing_keys import SEED_BYTES, Domain, SigningKey
 from weft.model.url_redaction import redact
-from weft.receipts import SEED_BYTES, Domain, SigningKey
-from weft.receipts.optimistic import issue_optimistic
-from weft.receipts.verification import tree_of
 from weft.runtime.interfaces import Clock, Http, Random
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 _IDENTITY: Final = "identity"
 _IDLE_MS: Final = 10_000

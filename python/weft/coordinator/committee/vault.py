@@ -7,8 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
+from weft.coordinator.committee.sealed_secrets import NONCE_BYTES, open_secret, seal_secret
 from weft.model.errors import Misconfigured
-from weft.receipts.sealed_secrets import NONCE_BYTES, open_secret, seal_secret
 from weft.runtime.files import replace_file
 from weft.runtime.interfaces import Random
 

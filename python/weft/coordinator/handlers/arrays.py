@@ -1,4 +1,4 @@
-"""The HTTP handlers for arrays and shared values. A grant is not an event: see `core.array_generations`."""
+"""The HTTP handlers for arrays and shared values. A grant is not an event: see `ledger.core.array_generations`."""
 
 from dataclasses import dataclass
 
@@ -6,6 +6,7 @@ from msgspec import structs
 
 from weft.api.arrays import ArrayGrant
 from weft.api.regions import RegionInfo, region_info
+from weft.api.server import Call
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.regions import lender_endpoints, silent_lenders
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -14,9 +15,9 @@ from weft.coordinator.liveness.leases import LEASE_MS
 from weft.coordinator.liveness.refusals import Refusals
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
-from weft.core.array_generations import takes_writers
-from weft.core.followers import has_followers
-from weft.core.region import existing_region, mapping_attachments, usable_region
+from weft.ledger.core.array_generations import takes_writers
+from weft.ledger.core.followers import has_followers
+from weft.ledger.core.region import existing_region, mapping_attachments, usable_region
 from weft.model.attachment import Mode, Right
 from weft.model.commands import PublishRegion
 from weft.model.errors import AttachmentConflict, RegionNotFound
@@ -24,7 +25,6 @@ from weft.model.grant import Grant
 from weft.model.ids import NodeId, RegionName, parse_region_name, refuse_dot_segment
 from weft.model.region import Region
 from weft.runtime.interfaces import Clock
-from weft.serve import Call
 
 
 @dataclass

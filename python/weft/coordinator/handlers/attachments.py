@@ -19,6 +19,7 @@ from weft.api.regions import (
     GrantRenewed,
     RegionInfo,
 )
+from weft.api.server import Call
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.regions import lender_endpoints, show_region, unconfirmed_lenders
 from weft.coordinator.liveness.attachment_reports import Faults
@@ -28,8 +29,8 @@ from weft.coordinator.liveness.leases import Leases
 from weft.coordinator.liveness.refusals import Refusals
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.core.attachment import existing_attachment
-from weft.core.region import existing_region
+from weft.ledger.core.attachment import existing_attachment
+from weft.ledger.core.region import existing_region
 from weft.model.attachment import Attachment, Closing, Mode, rights_of
 from weft.model.commands import CloseAttachment, DropReplica, OpenAttachment
 from weft.model.errors import LenderSilent, Rejected
@@ -37,7 +38,6 @@ from weft.model.events import AttachmentOpened
 from weft.model.grant import Grant
 from weft.model.ids import AttachmentId, NodeId, RegionName, parse_attachment_id, parse_region_name
 from weft.model.region import Region
-from weft.serve import Call
 
 
 @dataclass

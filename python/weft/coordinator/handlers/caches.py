@@ -6,10 +6,11 @@ from typing import Final
 
 from weft.api.caches import CacheDeletedBody, CacheInfo, CacheLender, CacheList, CacheSummary
 from weft.api.heartbeat import BeatBody
+from weft.api.server import Call
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.writer import Writer
-from weft.core.cache import existing_cache
-from weft.core.region import can_lend
+from weft.ledger.core.cache import existing_cache
+from weft.ledger.core.region import can_lend
 from weft.model.cache import CacheCounts, CacheName, CacheRecord, LenderList
 from weft.model.commands import ClearCache, DefineCache, DeleteCache, SetCacheLenders
 from weft.model.constants import COUNT_MAX
@@ -17,8 +18,7 @@ from weft.model.errors import Failed, NotTheWriter
 from weft.model.ids import Cause, NodeId, parse_region_name, refuse_dot_segment
 from weft.model.node import NodeStatus
 from weft.runtime.interfaces import Clock
-from weft.serve import Call
-from weft.telemetry import Metrics
+from weft.runtime.telemetry import Metrics
 
 _METRICS: Final = {
     "weft_cache_blocks": ("blocks", "Blocks in a cache."),

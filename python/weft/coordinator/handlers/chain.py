@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 
 from weft.api.chain import ChainStatus, MemberState
+from weft.api.server import Call
 from weft.coordinator.chain.member import Member
 from weft.model.errors import ChainNotFound
-from weft.serve import Call
 
 
 @dataclass

@@ -12,17 +12,17 @@ from weft.api.cluster import (
     member_to_body,
 )
 from weft.api.fields import iso_time
+from weft.api.server import Call
+from weft.coordinator.liveness.cluster_totals import Totals
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.reachability import Reachability
-from weft.coordinator.scheduling.cluster_totals import Totals
 from weft.coordinator.writer.writer import Writer
-from weft.core.cluster import existing_cluster
+from weft.ledger.core.cluster import existing_cluster
 from weft.model.commands import DestroyCluster
 from weft.model.events import ClusterDestroyed
 from weft.model.ids import spell_node_id
 from weft.model.node import Node
-from weft.serve import Call
 
 _AT_ONCE: Final = 512
 """Members described before other requests get their turn: about a millisecond's work."""

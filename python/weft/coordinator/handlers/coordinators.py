@@ -8,12 +8,12 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from weft.api.coordinators import CoordinatorRole, CoordinatorsReply
+from weft.api.server import Call
 from weft.config import is_base_url
 from weft.coordinator.writer.writer import Writer
 from weft.model.constants import COORDINATORS_MAX
 from weft.model.errors import InvalidField
 from weft.runtime.interfaces import Clock
-from weft.serve import Call
 
 _FORGOTTEN_MS: Final = 3_600_000
 """A coordinator that is down for longer is no longer listed. It is listed again as soon as it runs."""

@@ -12,13 +12,13 @@ from typing import Final, cast
 import msgspec
 
 from weft.api.endpoints import EndpointInfo, EndpointList, EndpointRegisteredBody, endpoint_to_body, endpoint_to_command
+from weft.api.server import Call, Content
 from weft.coordinator.writer.writer import Writer
-from weft.core.cluster import existing_cluster
-from weft.core.endpoint import existing_endpoint
-from weft.core.state import Draft, State
+from weft.ledger.core.cluster import existing_cluster
+from weft.ledger.core.endpoint import existing_endpoint
+from weft.ledger.core.state import Draft, State
 from weft.model.events import Event
 from weft.model.ids import Generation, NodeId, parse_node_id, spell_node_id
-from weft.serve import Call, Content
 
 ENDPOINTS_GONE_MAX: Final = 4_096
 """Removed endpoints remembered for nodes that ask for changes. A node that asks later gets the whole list."""

@@ -27,13 +27,14 @@ from weft.api.engine_nodes import (
 from weft.api.fields import copy_fields, iso_time
 from weft.api.heartbeat import SeatBody
 from weft.api.route import Route
+from weft.api.server import Call, Handler
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.pool_and_load_reports import LastPoolReport, NodeObservations
 from weft.coordinator.liveness.replay_guard import ReplayGuard
 from weft.coordinator.scheduling.ready_engines import Binding, Bindings
 from weft.coordinator.writer.writer import Writer
-from weft.core.node import existing_node
+from weft.ledger.core.node import existing_node
 from weft.model.commands import RemoveNode
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.decoding import UNDECODABLE
@@ -43,8 +44,7 @@ from weft.model.events import NodeRegistered
 from weft.model.ids import NodeId, parse_node_id
 from weft.model.node import Node, NodeStatus
 from weft.runtime.interfaces import Clock
-from weft.serve import Call, Handler
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 CLOUD_VARIABLE = "ORCHESTRATORD_CLOUD_PROFILE"
 

@@ -23,14 +23,14 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Final, NamedTuple
 
 from weft.api.events import WATCH_QUIET_MS, EventInfo, encode_event
+from weft.api.server import Call, Stream
 from weft.coordinator.writer.changes import Changes
-from weft.journal import Journal
+from weft.ledger.journal import Journal
 from weft.model.batch import SealedBatch
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import InvalidField, NotReached, PositionAhead, PositionCompacted, Unavailable
 from weft.model.ids import Position
-from weft.serve import Call, Stream
-from weft.telemetry import Metrics
+from weft.runtime.telemetry import Metrics
 
 WATCH_BATCHES_MAX: Final = 256
 """Batches read at once for one watcher, and cached for the others."""

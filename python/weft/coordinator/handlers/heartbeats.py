@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from weft.api.heartbeat import PEERS_VERSION, BeatBody, BeatReply, ExtentSource, StoreTarget, TargetExtent
 from weft.api.nodes import body_to_stats
+from weft.api.server import Call
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers, outcome_of
 from weft.coordinator.handlers.secret import SecretHandlers
@@ -16,24 +17,23 @@ from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.peer_lists import PeerLists
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
-from weft.coordinator.scheduling.extent_replicas import Extents
-from weft.coordinator.scheduling.object_repair import ObjectRepair
+from weft.coordinator.repair.extent_replicas import Extents
+from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
-from weft.core.access import check_admitted
-from weft.core.cluster import existing_cluster
-from weft.core.extent_replica_plan import held_memory
-from weft.core.followers import followers_of
-from weft.core.holdings import AssignedExtent, target_extents, target_generation
-from weft.core.lender_reports import LenderReport, is_provisional
-from weft.core.node import existing_node
-from weft.core.region import USABLE_STATES
+from weft.ledger.core.access import check_admitted
+from weft.ledger.core.cluster import existing_cluster
+from weft.ledger.core.extent_replica_plan import held_memory
+from weft.ledger.core.followers import followers_of
+from weft.ledger.core.holdings import AssignedExtent, target_extents, target_generation
+from weft.ledger.core.lender_reports import LenderReport, is_provisional
+from weft.ledger.core.node import existing_node
+from weft.ledger.core.region import USABLE_STATES
 from weft.model.array import HOLDS_ARRAYS
 from weft.model.errors import NodeNotFound, WeftError
 from weft.model.ids import Generation, NodeId, RegionId, parse_incarnation, parse_node_id, spell_incarnation
 from weft.model.node import NodeStatus
 from weft.model.region import Replica
-from weft.serve import Call
-from weft.telemetry import Metrics
+from weft.runtime.telemetry import Metrics
 
 NO_REASON = "the lender gave no reason"
 

@@ -32,17 +32,17 @@ from weft.api.ledger import (
     StatusName,
     SystemInfo,
 )
-from weft.availability.layer import Commitment, LayerHealth
-from weft.availability.service import LogAvailability
-from weft.availability.state import Routing
-from weft.availability.watched_layer import Counts
+from weft.api.server import Call
 from weft.coordinator.writer.writer import Writer
-from weft.core.receipt import current_committee
+from weft.ledger.availability.layer import Commitment, LayerHealth
+from weft.ledger.availability.service import LogAvailability
+from weft.ledger.availability.state import Routing
+from weft.ledger.availability.watched_layer import Counts
+from weft.ledger.core.receipt import current_committee
 from weft.model.availability import Acknowledgement, LayerStanding, PendingBlob, Role
 from weft.model.errors import BadHex, BodyTooLarge, NoLayer, Unavailable
 from weft.model.ids import Cause
 from weft.runtime.interfaces import Clock
-from weft.serve import Call
 
 BLOBS_AT_ONCE_MAX: Final = 32
 """Concurrent posts of blobs. Each blob is in memory, 64 MiB in all."""

@@ -8,15 +8,15 @@ the node says what time its counters cover. The same applies to attachments.
 from functools import partial
 
 from weft.api.cluster import MetricsBody
+from weft.api.server import Call, Content
 from weft.coordinator.liveness.attachment_reports import Faults
+from weft.coordinator.liveness.cluster_totals import Totals
 from weft.coordinator.liveness.heartbeats import Heartbeats, LastHeartbeat
 from weft.coordinator.liveness.page_heat import PageHeat
-from weft.coordinator.scheduling.cluster_totals import Totals
 from weft.coordinator.writer.writer import Writer
-from weft.core.cluster import existing_cluster
-from weft.core.region import can_lend
-from weft.serve import Call, Content
-from weft.telemetry import PROMETHEUS_TYPE, Metrics
+from weft.ledger.core.cluster import existing_cluster
+from weft.ledger.core.region import can_lend
+from weft.runtime.telemetry import PROMETHEUS_TYPE, Metrics
 
 WRITER_ONLY = (
     *("orchd_nodes", "orchd_node_heartbeat_age_ms", "orchd_pool_", "weft_engines", "weft_placements"),

@@ -7,16 +7,16 @@ from msgspec import UNSET
 
 from weft.api.fields import copy_fields, iso_time
 from weft.api.names import NameInfo, NameList, NameRemoved
-from weft.coordinator.scheduling.object_repair import ObjectRepair
+from weft.api.server import Call
+from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
-from weft.core.object_names import existing_name, named_by
-from weft.core.sorted_table import OrderedKeys
-from weft.core.state import Draft
+from weft.ledger.core.object_names import existing_name, named_by
+from weft.ledger.core.sorted_table import OrderedKeys
+from weft.ledger.core.state import Draft
 from weft.model.commands import NameObject, UnnameObject
 from weft.model.events import Event, ObjectDeleted, ObjectNamed
 from weft.model.object import parse_object_hash
 from weft.model.object_name import NamedObject, ObjectName, parse_object_name
-from weft.serve import Call
 
 
 class NameHandlers:

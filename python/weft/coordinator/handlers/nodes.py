@@ -18,19 +18,19 @@ from weft.api.nodes import (
     storage_node_to_body,
     storage_node_to_command,
 )
+from weft.api.server import Call
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.machines import Machines
 from weft.coordinator.writer.writer import Writer
-from weft.core.access import check_admitted, machine_of
-from weft.core.node import existing_node
+from weft.ledger.core.access import check_admitted, machine_of
+from weft.ledger.core.node import existing_node
 from weft.model.commands import BanMachine, DrainNode, RemoveNode, ResumeNode
 from weft.model.errors import NodeNotFound
 from weft.model.events import NodeRegistered
 from weft.model.ids import NodeId, parse_node_id, spell_node_id
 from weft.model.node import Node
-from weft.serve import Call
 
 
 @dataclass

@@ -5,17 +5,17 @@ from typing import Final
 
 from weft.api.nodes import Done
 from weft.api.objects import ObjectInfo, ObjectList, ObjectState, ObjectTargets
-from weft.coordinator.scheduling.object_repair import ObjectRepair
+from weft.api.server import Call
+from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
-from weft.core.object import existing_object
-from weft.core.object_placement import targets
-from weft.core.object_repair_index import Need
-from weft.core.object_repair_plan import Health, health
-from weft.core.object_stores import StoreNode
+from weft.ledger.core.object import existing_object
+from weft.ledger.core.object_placement import targets
+from weft.ledger.core.object_repair_index import Need
+from weft.ledger.core.object_repair_plan import Health, health
+from weft.ledger.core.object_stores import StoreNode
 from weft.model.commands import DeleteObject, MarkHealed, MarkMissing, RegisterObject
 from weft.model.ids import NodeId, parse_node_id
 from weft.model.object import StoredObject, parse_object_hash
-from weft.serve import Call
 
 _STATES: Final[Mapping[Health, ObjectState]] = {
     Health.HEALTHY: "healthy",

@@ -16,6 +16,8 @@ import msgspec
 
 from weft import __version__
 from weft.api.overview import ClusterOverview, EngineOverview, NodeLoad
+from weft.api.server import Call, Content, Stream
+from weft.coordinator.dashboard import PAGE
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.events import SSE, WATCHERS_MAX
 from weft.coordinator.handlers.ledger import AvailabilityHandlers
@@ -41,17 +43,15 @@ from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.machines import Machines
-from weft.coordinator.scheduling.object_repair import ObjectRepair
+from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
-from weft.core.object_repair_index import Need
-from weft.dashboard import PAGE
-from weft.journal import Journal
+from weft.ledger.core.object_repair_index import Need
+from weft.ledger.journal import Journal
 from weft.model.errors import JournalFailed, Unavailable
 from weft.model.ids import Position
 from weft.model.node import NodeStatus
 from weft.runtime.interfaces import Clock
-from weft.serve import Call, Content, Stream
-from weft.telemetry import Metrics
+from weft.runtime.telemetry import Metrics
 
 OVERVIEW_MS: Final = 1_000
 """How often the overview is made, once for all who watch it. People do not read faster."""

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from weft.api.overview import EngineOverview, EngineState
-from weft.coordinator.scheduling.placement_nodes import DRAINING
-from weft.core.engine_choice import Pools, Promised
+from weft.coordinator.liveness.placement_nodes import DRAINING
+from weft.ledger.core.engine_choice import Pools, Promised
 from weft.model.engine_pool import PoolKey, PoolSnapshot
 from weft.model.ids import NodeId
 from weft.model.url_redaction import redact

@@ -15,7 +15,7 @@ from weft.api.overview import BusyNode, FailedJob, JobOverview, LogLine, NodeLoa
 from weft.coordinator.handlers.regions import silent_lenders
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats, LastHeartbeat
-from weft.core.state import Draft, State
+from weft.ledger.core.state import Draft, State
 from weft.model.batch import Batch
 from weft.model.endpoint import Endpoint
 from weft.model.events import (

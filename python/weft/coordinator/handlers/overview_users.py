@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from typing import Final
 
 from weft.api.overview import UserOverview
-from weft.core.state import State
+from weft.ledger.core.state import State
 from weft.model.region import RegionState
 
 _USERS_MAX: Final = 100

@@ -20,14 +20,15 @@ from weft.api.placement import (
     SchedulerConfiguredBody,
     VerdictInfo,
 )
+from weft.api.server import Call
 from weft.coordinator.handlers.overview_engines import describe_engines
+from weft.coordinator.liveness.placement_nodes import Roster
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
-from weft.coordinator.scheduling.placement_nodes import Roster
 from weft.coordinator.scheduling.session_slots import Job, Jobs
 from weft.coordinator.scheduling.waiting_jobs import AdmissionQueue, Priority
 from weft.coordinator.writer.writer import Writer
-from weft.core.engine_choice import JobNeeds, Pools, Strategy, choose_candidate, find_candidates, find_models
-from weft.core.workload_scheduler import choose, judge, scheduler_config
+from weft.ledger.core.engine_choice import JobNeeds, Pools, Strategy, choose_candidate, find_candidates, find_models
+from weft.ledger.core.workload_scheduler import choose, judge, scheduler_config
 from weft.model.commands import ConfigureScheduler
 from weft.model.digest_encoding import canonical_bytes, log_digest
 from weft.model.engine_pool import DEFAULT_POOL_ID, DEFAULT_REPLICA_ID, LOCAL, PoolKey
@@ -35,8 +36,7 @@ from weft.model.errors import ModelNotAvailable, NoSuitableNode, PoolUnavailable
 from weft.model.ids import NodeId, PlacementId, mint_placement_id, parse_placement_id
 from weft.model.scheduling import SchedulerConfig, Weights, Workload
 from weft.runtime.interfaces import Random
-from weft.serve import Call
-from weft.telemetry import PLACEMENT_BOUNDS_S, Metrics
+from weft.runtime.telemetry import PLACEMENT_BOUNDS_S, Metrics
 
 _RANDOM_BYTES = 8
 

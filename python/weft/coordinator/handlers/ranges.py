@@ -4,13 +4,13 @@ import re
 from dataclasses import dataclass
 
 from weft.api.ranges import RangeInfo, RangeMemberInfo
+from weft.api.server import Call
 from weft.coordinator.writer.writer import Writer
-from weft.core.range import is_offline
+from weft.ledger.core.range import is_offline
 from weft.model.commands import JoinRange, LeaveRange
 from weft.model.errors import InvalidField
 from weft.model.ids import parse_incarnation, parse_node_id, spell_incarnation
 from weft.model.range import RangeId, RangeKey
-from weft.serve import Call
 
 
 @dataclass

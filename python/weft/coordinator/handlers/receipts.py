@@ -14,12 +14,14 @@ from weft.api.receipts import (
     ReceiptLines,
     ReceiptRequestedBody,
 )
+from weft.api.server import Call
 from weft.coordinator.committee.peers import PeerHealth
 from weft.coordinator.committee.receipt_signing import Receipts
-from weft.coordinator.scheduling.placement_nodes import Roster
+from weft.coordinator.liveness.placement_nodes import Roster
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
-from weft.core.receipt import claims_between, current_committee, run_of, signed_claim
+from weft.ledger.core.receipt import claims_between, current_committee, run_of, signed_claim
+from weft.ledger.receipts.verification import make_receipt, tree_of
 from weft.model.commands import RequestReceipt
 from weft.model.errors import BadMessage, CommitteeNotFound, NoSuitableNode, ReceiptNotFound, ReceiptPending
 from weft.model.ids import Cause
@@ -27,8 +29,6 @@ from weft.model.merkle import MerkleTree
 from weft.model.receipt import Committee, workload_id
 from weft.model.receipt_file import SignedReceipt
 from weft.model.url_redaction import redact
-from weft.receipts.verification import make_receipt, tree_of
-from weft.serve import Call
 
 OVERVIEW_RECEIPTS_MAX: Final = 5
 """Receipts in the overview. `weft receipt list` shows all."""

@@ -9,21 +9,22 @@ from weft.api.cluster import PageBody, parse_address
 from weft.api.endpoints import EndpointInfo, endpoint_to_body
 from weft.api.nodes import NodeMemoryInfo
 from weft.api.regions import ATTACH_MS_MAX, RegionBody, RegionDeleting, RegionInfo, RegionList, region_info
+from weft.api.server import Call
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
 from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.reachability import Reachability
-from weft.coordinator.scheduling.extent_replicas import Extents
-from weft.coordinator.scheduling.object_repair import ObjectRepair
+from weft.coordinator.repair.extent_replicas import Extents
+from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
-from weft.core.cluster import existing_cluster
-from weft.core.extent_replica_plan import held_memory
-from weft.core.lender_reports import is_settled, is_torn
-from weft.core.node import existing_node
-from weft.core.region import can_lend, existing_region, living_holders, mapping_attachments
-from weft.core.state import View
+from weft.ledger.core.cluster import existing_cluster
+from weft.ledger.core.extent_replica_plan import held_memory
+from weft.ledger.core.lender_reports import is_settled, is_torn
+from weft.ledger.core.node import existing_node
+from weft.ledger.core.region import can_lend, existing_region, living_holders, mapping_attachments
+from weft.ledger.core.state import View
 from weft.model.commands import AddReplicas, DeleteRegion, PlanRegion, SealRegion, UnsealRegion
 from weft.model.errors import CapacityExceeded, InvalidField, LenderSilent, RegionNotReady
 from weft.model.events import RegionPlanned
@@ -31,7 +32,6 @@ from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name,
 from weft.model.node import Node
 from weft.model.region import SALVAGE_TORN, ExtentHeat, Region, RegionState, locate
 from weft.model.stripes import STRIPE_BYTES
-from weft.serve import Call
 
 _NAMED_MAX: Final = 8
 """Nodes that an error names."""

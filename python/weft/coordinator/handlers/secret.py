@@ -8,19 +8,19 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from weft.api.rotation.messages import as_signed, check_signature
 from weft.api.secret import KeyringReport, KeyringTarget, SecretStatus
+from weft.api.server import Call
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.liveness.recent_borrowers import RecentBorrowers
 from weft.coordinator.machines import Machines
 from weft.coordinator.writer.writer import Writer
-from weft.core.access import access_of, keys_of, machine_of, names_of, removed_keys
-from weft.keys.messages import as_signed, check_signature
+from weft.ledger.core.access import access_of, keys_of, machine_of, names_of, removed_keys
 from weft.model.access import Recipient
 from weft.model.commands import AdvanceRotation, PresentKey
 from weft.model.ids import NodeId
 from weft.model.keyring import Phase
 from weft.runtime.interfaces import Clock
-from weft.serve import Call
 
 
 @dataclass

@@ -10,23 +10,29 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from weft.api.server import Call
 from weft.api.state import RebuildReport, SnapshotTaken, StateInfo
-from weft.availability.layer import Layer, without_archive
-from weft.availability.layers_from_settings import choose_layers
-from weft.availability.log_assembly import OnProgress, Progress, Target, rebuild_from_journal, rebuild_from_layers
-from weft.availability.log_comparison import Branch, LogComparison
-from weft.availability.primary_repair import Lacking
 from weft.coordinator.writer.snapshots import Snapshots
 from weft.coordinator.writer.writer import Writer
-from weft.core.snapshot import capture
-from weft.core.state import State, state_digest
-from weft.journal import Journal
+from weft.ledger.availability.layer import Layer, without_archive
+from weft.ledger.availability.layers_from_settings import choose_layers
+from weft.ledger.availability.log_assembly import (
+    OnProgress,
+    Progress,
+    Target,
+    rebuild_from_journal,
+    rebuild_from_layers,
+)
+from weft.ledger.availability.log_comparison import Branch, LogComparison
+from weft.ledger.availability.primary_repair import Lacking
+from weft.ledger.core.snapshot import capture
+from weft.ledger.core.state import State, state_digest
+from weft.ledger.journal import Journal
 from weft.model.availability import Role
 from weft.model.errors import JournalDamaged, LogForked, Unavailable
 from weft.model.ids import ClusterId, Position
-from weft.receipts import SigningKey
+from weft.model.signing_keys import SigningKey
 from weft.runtime.interfaces import Clock
-from weft.serve import Call
 
 JOURNAL: Final = "journal"
 _BLOBS_SHOWN_MAX: Final = 3

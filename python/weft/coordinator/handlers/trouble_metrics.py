@@ -15,7 +15,7 @@ from weft.coordinator.writer.writer import Writer
 from weft.model.constants import MIB
 from weft.model.node import Node, NodeStatus
 from weft.model.region import RegionState
-from weft.telemetry import Labels, Metrics
+from weft.runtime.telemetry import Labels, Metrics
 
 
 class TroubleMetrics:

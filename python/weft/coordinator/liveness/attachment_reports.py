@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from weft.api.regions import FaultCounts, FaultsBody, JobUse
 from weft.coordinator.liveness.ended_jobs import EndedJobs
-from weft.core.state import Draft, State
+from weft.ledger.core.state import Draft, State
 from weft.model.events import AttachmentClosed, AttachmentOpened, ClusterDestroyed, Event
 from weft.model.ids import AttachmentId, Generation
 from weft.model.region import ExtentHeat, Region

@@ -5,9 +5,9 @@ from typing import Final
 
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.changes import Changes
-from weft.core.departures import Departures, is_leaving
-from weft.core.holdings import target_extents
-from weft.core.state import View
+from weft.ledger.core.departures import Departures, is_leaving
+from weft.ledger.core.holdings import target_extents
+from weft.ledger.core.state import View
 from weft.model.ids import NodeId
 
 _ANSWER_MS_MAX: Final = 1_000

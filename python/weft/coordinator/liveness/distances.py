@@ -12,10 +12,10 @@ import msgspec
 
 from weft.api.cluster import peer_to_body
 from weft.api.heartbeat import PEERS_REPORTED_MAX, PeerReport
-from weft.core.state import Draft
+from weft.api.server.request import invalid_field
+from weft.ledger.core.state import Draft
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeRemoved
 from weft.model.ids import NodeId
-from weft.serve.request import invalid_field
 
 _NO_PEERS: Final = msgspec.Raw(b"[]")
 

@@ -21,12 +21,12 @@ from weft.api.heartbeat import BEAT_WAIT_MS
 from weft.coordinator.liveness.stall_detector import StallDetector
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.core.holdings import target_generation
-from weft.core.lender_reports import LenderReport, next_command
-from weft.core.node import existing_node
-from weft.core.region import USABLE_STATES
-from weft.core.silent_nodes import NO_VERDICT, NodeTimeouts, SilenceVerdict, Standing, judge, standing
-from weft.core.state import Draft
+from weft.ledger.core.holdings import target_generation
+from weft.ledger.core.lender_reports import LenderReport, next_command
+from weft.ledger.core.node import existing_node
+from weft.ledger.core.region import USABLE_STATES
+from weft.ledger.core.silent_nodes import NO_VERDICT, NodeTimeouts, SilenceVerdict, Standing, judge, standing
+from weft.ledger.core.state import Draft
 from weft.model.commands import AdmitBeat
 from weft.model.constants import WAIT_MS_MAX
 from weft.model.errors import IncarnationRetired

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from itertools import takewhile
 from typing import Final
 
-from weft.core.state import Draft
+from weft.ledger.core.state import Draft
 from weft.model.events import AttachmentClosed, AttachmentOpened, ClusterDestroyed, Event
 from weft.model.ids import AttachmentId
 from weft.runtime.interfaces import Clock

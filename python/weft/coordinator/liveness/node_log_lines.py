@@ -8,10 +8,11 @@ ends when it leaves.
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from weft.api.server import Call
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
-from weft.core.silent_nodes import Standing
-from weft.core.state import Draft, State
+from weft.ledger.core.silent_nodes import Standing
+from weft.ledger.core.state import Draft, State
 from weft.model.events import (
     Event,
     NodeAppeared,
@@ -23,8 +24,7 @@ from weft.model.events import (
     NodeReturned,
 )
 from weft.model.ids import NodeId
-from weft.serve import Call
-from weft.telemetry import Labels, Log, Metrics
+from weft.runtime.telemetry import Labels, Log, Metrics
 
 UNKNOWN = "unknown"
 

@@ -11,13 +11,13 @@ from weft.api.cluster import HotPageInfo, PageBody
 from weft.api.heartbeat import HOT_PAGE_BYTES, HOT_PAGES_MAX, HotPage
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.writer import Writer
-from weft.core.state import Draft
+from weft.ledger.core.state import Draft
 from weft.model.errors import InvalidField
 from weft.model.events import Event
 from weft.model.ids import NodeId
 from weft.model.range import Range, RangeId
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Metrics
+from weft.runtime.telemetry import Metrics
 
 _METRICS: Final = {
     "weft_range_page_remote_faults": ("remote_faults", "Remote faults of the hottest pages, since each pager started."),

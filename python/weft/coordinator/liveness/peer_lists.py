@@ -15,7 +15,7 @@ import msgspec
 
 from weft.api.endpoints import EndpointInfo
 from weft.api.heartbeat import ALL_ENDPOINTS_MAX, PEERS_REPORTED_MAX, PeerChanges
-from weft.core.state import Draft
+from weft.ledger.core.state import Draft
 from weft.model.events import Event
 from weft.model.ids import NodeId
 

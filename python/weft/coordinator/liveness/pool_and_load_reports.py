@@ -18,7 +18,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from weft.api.engine_nodes import PoolBody
-from weft.core.state import Draft
+from weft.ledger.core.state import Draft
 from weft.model.engine_pool import PoolSnapshot, Seat
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeRemoved
 from weft.model.ids import NodeId

@@ -15,10 +15,10 @@ from weft.coordinator.liveness.firewall_advice import Failures, describe, drops_
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
-from weft.core.reachability import Failure, cut_off
-from weft.core.region import can_lend
-from weft.core.silent_nodes import is_offline
-from weft.core.state import Draft
+from weft.ledger.core.reachability import Failure, cut_off
+from weft.ledger.core.region import can_lend
+from weft.ledger.core.silent_nodes import is_offline
+from weft.ledger.core.state import Draft
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeRemoved
 from weft.model.ids import NodeId
 from weft.runtime.interfaces import Clock

@@ -4,9 +4,9 @@ from collections.abc import Awaitable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from weft.api.server import Call, Handler
 from weft.coordinator.liveness.leases import LEASE_MS
 from weft.runtime.interfaces import Clock
-from weft.serve import Call, Handler
 
 _OPERATIONS: Final = ("open_attachment", "tell_faults", "grant_array")
 _BORROWERS_MAX: Final = 4_096

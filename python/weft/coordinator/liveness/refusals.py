@@ -11,7 +11,7 @@ from typing import Final
 from weft.coordinator.liveness.heartbeats import Heartbeats, LastHeartbeat
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.core.lender_reports import is_provisional
+from weft.ledger.core.lender_reports import is_provisional
 from weft.model.commands import DropReplica
 from weft.model.ids import NodeId
 from weft.model.region import Extent, Region, Replica

@@ -11,7 +11,7 @@ Heartbeats of the cluster API need no guard: they name the node's incarnation, a
 
 from datetime import datetime
 
-from weft.core.state import Draft
+from weft.ledger.core.state import Draft
 from weft.model.errors import BeatReplayed, InvalidField
 from weft.model.events import ClusterDestroyed, Event, NodeRemoved
 from weft.model.ids import NodeId

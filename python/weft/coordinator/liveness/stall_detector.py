@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 PULSE_MS: Final = 250
 """How often the coordinator notes the time, to find out later whether it was stopped."""

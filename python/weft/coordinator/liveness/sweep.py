@@ -11,18 +11,18 @@ from typing import Final
 
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
-from weft.coordinator.scheduling.extent_replicas import Extents
-from weft.coordinator.scheduling.object_repair import ObjectRepair
+from weft.coordinator.repair.extent_replicas import Extents
+from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.core.lender_reports import next_command
-from weft.core.silent_nodes import NODE_SILENT_MS, removable_nodes
-from weft.core.state import Draft, State
+from weft.ledger.core.lender_reports import next_command
+from weft.ledger.core.silent_nodes import NODE_SILENT_MS, removable_nodes
+from weft.ledger.core.state import Draft, State
 from weft.model.commands import Command, GiveUpNode
 from weft.model.errors import Rejected
 from weft.model.events import Event
 from weft.model.ids import NodeId, RegionId
 from weft.model.region import Region, RegionState
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 SWEEP_MS: Final = 1_000
 """How often timeouts are checked."""

@@ -24,28 +24,28 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from weft.availability.catalogue import Survey, survey_layers
-from weft.availability.layer import Layer
-from weft.availability.layers import MemoryLayer
-from weft.availability.log_assembly import Target, rebuild_from_layers
-from weft.availability.log_comparison import LogComparison, spell_differing
 from weft.config import SECRET_FILE, CoordinatorSettings
 from weft.config.used_journals import last_used_shared_journal
 from weft.coordinator.recovery.catch_up import PrunedBetween, catch_up
 from weft.coordinator.recovery.offline_commands import advise_lost_secret, choose_log
 from weft.coordinator.recovery.rebuild import Restored, restore_from_layers, throttled, throttled_progress
 from weft.coordinator.recovery.replaced_journal import finish_exchange_if_any
-from weft.core.snapshot import describe
-from weft.journal import MemoryJournal, SharedJournal, open_journal
-from weft.journal.incomplete_mark import read_filling
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import TAIL_NOTE, holds_nothing
-from weft.journal.tail_note import read_tail
+from weft.ledger.availability.catalogue import Survey, survey_layers
+from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.log_assembly import Target, rebuild_from_layers
+from weft.ledger.availability.log_comparison import LogComparison, spell_differing
+from weft.ledger.core.snapshot import describe
+from weft.ledger.journal import MemoryJournal, SharedJournal, open_journal
+from weft.ledger.journal.incomplete_mark import read_filling
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.sqlite import TAIL_NOTE, holds_nothing
+from weft.ledger.journal.tail_note import read_tail
 from weft.model.errors import JournalDamaged, JournalFailed, LayerFailed, LayerRefused, LogForked, Misconfigured
 from weft.model.ids import Position
-from weft.receipts import PublicKey, SigningKey
+from weft.model.signing_keys import PublicKey, SigningKey
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 LAYERS_AWAITED_MS_MAX: Final = 10_000
 """How long a coordinator without a log waits for layers that may have it. The same as for a shared journal's server."""

@@ -10,25 +10,25 @@ its own, and names both, until an operator decides (`weft ledger choose`). If th
 the coordinator stops and names them.
 
 What if a layer cannot be read? An outage must not stop a coordinator that has its log. The layer is read as soon as it
-answers (`weft.availability.branch_watch`), and a branch that it holds is then named.
+answers (`weft.ledger.availability.branch_watch`), and a branch that it holds is then named.
 """
 
 from collections.abc import Sequence
 
-from weft.availability.catalogue import Looked
-from weft.availability.layer import Cursor, Layer
-from weft.availability.log_comparison import Branch, LogComparison, later_branch, read_cursor, write_cursors
-from weft.availability.notes import Notes
 from weft.config import CoordinatorSettings
 from weft.coordinator.recovery.rebuild import throttled
-from weft.journal import Journal, open_journal
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.availability.catalogue import Looked
+from weft.ledger.availability.layer import Cursor, Layer
+from weft.ledger.availability.log_comparison import Branch, LogComparison, later_branch, read_cursor, write_cursors
+from weft.ledger.availability.notes import Notes
+from weft.ledger.journal import Journal, open_journal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.errors import JournalDamaged, LayerFailed, LogForked, SnapshotDamaged
 from weft.model.ids import ClusterId, Position
-from weft.receipts import PublicKey
+from weft.model.signing_keys import PublicKey
 from weft.runtime.closing import closing
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 
 class PrunedBetween(Exception):  # noqa: N818 - it says what was found, and only the start catches it.

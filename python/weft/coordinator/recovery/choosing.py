@@ -18,22 +18,22 @@ from typing import Final
 
 import msgspec
 
-from weft.availability.catalogue import Looked
-from weft.availability.layer import Layer
-from weft.availability.layers import JournalLayer
-from weft.availability.log_assembly import OnProgress, Target
-from weft.availability.log_comparison import Branch, LogComparison, name_branch, spell_branch
 from weft.config import CoordinatorSettings
 from weft.coordinator.recovery.rebuild import Restored, replay_journal, restore_from_layers
 from weft.coordinator.recovery.salvage import copy_journal
-from weft.journal import Journal, MemoryJournal, SqliteJournal, open_journal
-from weft.journal.authentication import AuthenticatedJournal
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import UNFINISHED
+from weft.ledger.availability.catalogue import Looked
+from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.layers import JournalLayer
+from weft.ledger.availability.log_assembly import OnProgress, Target
+from weft.ledger.availability.log_comparison import Branch, LogComparison, name_branch, spell_branch
+from weft.ledger.journal import Journal, MemoryJournal, SqliteJournal, open_journal
+from weft.ledger.journal.authentication import AuthenticatedJournal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.sqlite import UNFINISHED
 from weft.model.digest_encoding import Digest
 from weft.model.errors import InvalidField
 from weft.model.ids import ClusterId, Position
-from weft.receipts import SigningKey
+from weft.model.signing_keys import SigningKey
 from weft.runtime.closing import closing
 
 ASIDE: Final = "branches"

@@ -11,12 +11,6 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 
-from weft.availability.catalogue import FoundLog, Looked, Survey, survey_layers
-from weft.availability.layer import Layer
-from weft.availability.layers import MemoryLayer
-from weft.availability.layers_from_settings import choose_layers, open_layers
-from weft.availability.log_assembly import OnProgress, Target
-from weft.availability.log_comparison import spell_differing
 from weft.config import CoordinatorSettings, read_layer_settings
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.state import JOURNAL
@@ -36,20 +30,26 @@ from weft.coordinator.recovery.replaced_journal import describe_old
 from weft.coordinator.recovery.salvage import salvage_journal
 from weft.coordinator.writer.leader_election import Pulse
 from weft.coordinator.writer.writer import Writer
-from weft.journal import Journal, open_journal, open_shared_journal
-from weft.journal.acknowledged import AcknowledgedTail
-from weft.journal.authentication import AuthenticatedJournal
-from weft.journal.incomplete_mark import check_filled, read_filling
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.availability.catalogue import FoundLog, Looked, Survey, survey_layers
+from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.layers import MemoryLayer
+from weft.ledger.availability.layers_from_settings import choose_layers, open_layers
+from weft.ledger.availability.log_assembly import OnProgress, Target
+from weft.ledger.availability.log_comparison import spell_differing
+from weft.ledger.journal import Journal, open_journal, open_shared_journal
+from weft.ledger.journal.acknowledged import AcknowledgedTail
+from weft.ledger.journal.authentication import AuthenticatedJournal
+from weft.ledger.journal.incomplete_mark import check_filled, read_filling
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.publisher_key import LostPublisherKey, PublisherKey
 from weft.model.availability import Role
 from weft.model.digest_encoding import Digest, canonical_bytes
 from weft.model.errors import InvalidField, JournalFailed, JournalLocked, Misconfigured
 from weft.model.ids import ClusterId, Position
-from weft.receipts.publisher_key import LostPublisherKey, PublisherKey
-from weft.receipts.signing_keys import parse_public_key
+from weft.model.signing_keys import parse_public_key
 from weft.runtime.closing import closing
 from weft.runtime.interfaces import Clock, Random
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 _Shown = tuple[OnProgress, Looked]
 """Shows the progress of a rebuild, and of a search through the layers."""

@@ -19,18 +19,6 @@ from typing import Final
 
 import msgspec
 
-from weft.availability.acknowledged_log import check_rebuilt, give_up_log
-from weft.availability.branches import Chosen
-from weft.availability.layer import Layer
-from weft.availability.log_assembly import (
-    JournalTarget,
-    OnProgress,
-    Target,
-    rebuild_from_journal,
-    rebuild_from_layers,
-)
-from weft.availability.notes import FILE_NAME as NOTES
-from weft.availability.resumed_rebuild import ResumedTarget
 from weft.coordinator.recovery.replaced_journal import (
     NEW_SNAPSHOTS,
     exchange_files,
@@ -39,20 +27,32 @@ from weft.coordinator.recovery.replaced_journal import (
     free_number,
     old_snapshots,
 )
-from weft.core.snapshot import Snapshot, describe
-from weft.core.state import state_digest
-from weft.journal import Journal, SqliteJournal, open_journal, open_shared_journal
-from weft.journal.authentication import AuthenticatedJournal
-from weft.journal.incomplete_mark import announce_filling, check_filled, read_filling
-from weft.journal.lock import ProcessLock
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import FILE_NAME, UNFINISHED
-from weft.journal.tail_note import Tail
+from weft.ledger.availability.acknowledged_log import check_rebuilt, give_up_log
+from weft.ledger.availability.branches import Chosen
+from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.log_assembly import (
+    JournalTarget,
+    OnProgress,
+    Target,
+    rebuild_from_journal,
+    rebuild_from_layers,
+)
+from weft.ledger.availability.notes import FILE_NAME as NOTES
+from weft.ledger.availability.resumed_rebuild import ResumedTarget
+from weft.ledger.core.snapshot import Snapshot, describe
+from weft.ledger.core.state import state_digest
+from weft.ledger.journal import Journal, SqliteJournal, open_journal, open_shared_journal
+from weft.ledger.journal.authentication import AuthenticatedJournal
+from weft.ledger.journal.incomplete_mark import announce_filling, check_filled, read_filling
+from weft.ledger.journal.lock import ProcessLock
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.sqlite import FILE_NAME, UNFINISHED
+from weft.ledger.journal.tail_note import Tail
 from weft.model.errors import JournalDamaged, JournalFailed, SnapshotDamaged
 from weft.model.ids import ClusterId, Position
 from weft.model.journal_address import JournalKind, JournalPlace
 from weft.model.keyring import Keyring
-from weft.receipts import SigningKey
+from weft.model.signing_keys import SigningKey
 from weft.runtime.closing import closing
 from weft.runtime.files import sync_directory
 

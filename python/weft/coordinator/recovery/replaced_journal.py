@@ -12,9 +12,9 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from weft.journal.lock import ProcessLock
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import FILE_NAME, TAIL_NOTE, UNFINISHED
+from weft.ledger.journal.lock import ProcessLock
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.sqlite import FILE_NAME, TAIL_NOTE, UNFINISHED
 from weft.model.decoding import decode_count
 from weft.model.errors import JournalFailed
 from weft.runtime.files import replace_file, sync_directory

@@ -1,7 +1,7 @@
 """`weft ledger rebuild --from journal`: salvages a damaged journal file when no layer has the log.
 
-The files are copied, the copy is repaired as far as possible (`weft.journal.sqlite_repair`), and its batches go into a
-new journal, each verified against the one before it. If that ends before the last acknowledged batch, the log is
+The files are copied, the copy is repaired as far as possible (`weft.ledger.journal.sqlite_repair`), and its batches go
+into a new journal, each verified against the one before it. If that ends before the last acknowledged batch, the log is
 refused, unless an operator gives up the missing batches with `--force`.
 
 What if the repair makes it worse? A power cut may have torn a transaction that was never acknowledged, and SQLite is
@@ -15,19 +15,19 @@ from pathlib import Path
 
 import msgspec
 
-from weft.availability.acknowledged_log import check_rebuilt
-from weft.availability.log_assembly import JournalTarget, OnProgress
 from weft.coordinator.recovery.rebuild import Restored, rebuild_beside, replay_journal, undamaged_snapshots
-from weft.journal import Journal, SqliteJournal
-from weft.journal.authentication import AuthenticatedJournal
-from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import FILE_NAME, TAIL_NOTE, UNFINISHED, check_layout
-from weft.journal.sqlite_repair import repair_batch, repair_checksums
-from weft.journal.tail_note import Tail, read_tail
+from weft.ledger.availability.acknowledged_log import check_rebuilt
+from weft.ledger.availability.log_assembly import JournalTarget, OnProgress
+from weft.ledger.journal import Journal, SqliteJournal
+from weft.ledger.journal.authentication import AuthenticatedJournal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.journal.sqlite import FILE_NAME, TAIL_NOTE, UNFINISHED, check_layout
+from weft.ledger.journal.sqlite_repair import repair_batch, repair_checksums
+from weft.ledger.journal.tail_note import Tail, read_tail
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.errors import JournalDamaged, JournalFailed, JournalTrimmed
 from weft.model.ids import Position
 from weft.model.keyring import Keyring
-from weft.receipts.publisher_key import PublisherKey
 
 
 async def salvage_journal(

@@ -1,1 +1,1 @@
-"""Chooses nodes for jobs, engine slots and new copies of objects."""
+"""Places inference jobs on engines, and tracks their slots."""

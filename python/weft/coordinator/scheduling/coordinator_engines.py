@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from weft.api.coordinators import CoordinatorEngines, EnginesReply
 from weft.api.engine_nodes import body_to_pool, pool_to_body
-from weft.core.silent_nodes import NODE_SILENT_MS
+from weft.api.server import Call
+from weft.ledger.core.silent_nodes import NODE_SILENT_MS
 from weft.model.engine_pool import POOLS_MAX, PoolSnapshot, Seat
 from weft.runtime.interfaces import Clock
-from weft.serve import Call
 
 _CHECK_S: Final = 1.0
 

@@ -6,9 +6,9 @@ In the cloud profile each node reads the handoff files on its own machine, and t
 import asyncio
 from collections.abc import Callable
 
-from weft.engine_files import EnginePools, HandoffDirectory
-from weft.engine_health import EngineHealth
 from weft.model.engine_pool import PoolSnapshot
+from weft.runtime.engines.handoff_files import EnginePools, HandoffDirectory
+from weft.runtime.engines.health import EngineHealth
 
 
 class HandoffWatch:

@@ -12,13 +12,13 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from weft.core.state import Draft
+from weft.ledger.core.state import Draft
 from weft.model.engine_pool import PoolSnapshot, Seat
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeLost, NodeRemoved
 from weft.model.ids import NodeId
 from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 
 class Binding(msgspec.Struct, frozen=True, kw_only=True):

@@ -27,10 +27,10 @@ from typing import Final
 
 import msgspec
 
-from weft.coordinator.scheduling.placement_nodes import LOST_REASONS
+from weft.coordinator.liveness.placement_nodes import LOST_REASONS
 from weft.coordinator.scheduling.slot_leases import SlotLeases
-from weft.core.engine_choice import Candidate, JobNeeds, Pools, Promised
-from weft.core.state import Draft
+from weft.ledger.core.engine_choice import Candidate, JobNeeds, Pools, Promised
+from weft.ledger.core.state import Draft
 from weft.model.engine_pool import PoolKey, Seat
 from weft.model.errors import InvalidField, PlacementNotFound, PoolUnavailable, WorkerReset
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeLost, NodeRemoved

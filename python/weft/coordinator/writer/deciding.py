@@ -9,17 +9,17 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow
-from weft.core.decision_context import CHANCE_BYTES, DecisionContext
-from weft.core.dispatch import NEEDS_SILENT_NODES, apply, decide
-from weft.core.replay import close_batch
-from weft.core.state import Draft, State
+from weft.ledger.core.decision_context import CHANCE_BYTES, DecisionContext
+from weft.ledger.core.dispatch import NEEDS_SILENT_NODES, apply, decide
+from weft.ledger.core.replay import close_batch
+from weft.ledger.core.state import Draft, State
 from weft.model.batch import Batch, Entry, SealedBatch
 from weft.model.commands import Command
 from weft.model.errors import Internal, WeftError
 from weft.model.events import Event
 from weft.model.ids import NodeId, Position
 from weft.runtime.interfaces import Clock, Random
-from weft.telemetry import Log
+from weft.runtime.telemetry import Log
 
 BATCH_EVENTS_MAX: Final = 16_384
 """A batch with this many events takes no further command, so that it stays within a few MiB."""

@@ -7,8 +7,8 @@ Followers answer only the operations listed here, so a new route is the writer's
 from collections.abc import Awaitable, Mapping
 from typing import Any, Final
 
+from weft.api.server import Call, Handler
 from weft.coordinator.writer.writer import Writer
-from weft.serve import Call, Handler
 
 FROM_STATE: Final = frozenset(
     {

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from weft.journal.repeated_requests import MARK, find_answers
+from weft.ledger.journal.repeated_requests import MARK, find_answers
 from weft.model.batch import Batch
 from weft.model.commands import Command, PlanRegion, RequestReceipt
 from weft.model.digest_encoding import canonical_bytes, log_digest

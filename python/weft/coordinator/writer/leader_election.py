@@ -30,14 +30,14 @@ from typing import Final
 import msgspec
 
 from weft.coordinator.writer.writer import Writer
-from weft.journal import SharedJournal
-from weft.journal.incomplete_mark import check_filled, read_filling
+from weft.ledger.journal import SharedJournal
+from weft.ledger.journal.incomplete_mark import check_filled, read_filling
 from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import JournalDamaged, JournalFailed, JournalTrimmed
 from weft.model.ids import Term
 from weft.runtime.interfaces import Clock
-from weft.telemetry import Log, Metrics
+from weft.runtime.telemetry import Log, Metrics
 
 TERM_PULSE_MS: Final = 1_000
 """How often a writer renews its pulse, which is beside the log and not in it."""

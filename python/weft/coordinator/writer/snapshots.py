@@ -15,15 +15,15 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from weft.coordinator.writer.writer import Writer
-from weft.core.snapshot import Answered, Snapshot, capture, describe, restore
-from weft.core.state import Draft, State
-from weft.journal import Journal
-from weft.journal.snapshot_store import SnapshotFolder
+from weft.ledger.core.snapshot import Answered, Snapshot, capture, describe, restore
+from weft.ledger.core.state import Draft, State
+from weft.ledger.journal import Journal
+from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.model.errors import Failed, JournalDamaged, JournalFailed, NoSnapshots, SnapshotDamaged, SnapshotFailed
 from weft.model.events import Event
 from weft.model.ids import Position
+from weft.runtime.telemetry import Log, Metrics
 from weft.runtime.waiting import shielded
-from weft.telemetry import Log, Metrics
 
 SNAPSHOT_EVENTS: Final = 100_000
 """A snapshot is made after this many events. Replaying them takes a quarter of a second."""

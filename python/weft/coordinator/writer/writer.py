@@ -24,12 +24,12 @@ from typing import Final, Protocol
 from weft.coordinator.writer.deciding import BatchDecider, Drafted, Pending
 from weft.coordinator.writer.group_commit import GroupCommit
 from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, spell_cause
-from weft.core.command_fields import GENERATION_SEEN_MAX
-from weft.core.replay import follow
-from weft.core.snapshot import Answered
-from weft.core.state import Draft, State
-from weft.journal import Journal
-from weft.journal.repeated_requests import REPEAT_WINDOW_COUNT
+from weft.ledger.core.command_fields import GENERATION_SEEN_MAX
+from weft.ledger.core.replay import follow
+from weft.ledger.core.snapshot import Answered
+from weft.ledger.core.state import Draft, State
+from weft.ledger.journal import Journal
+from weft.ledger.journal.repeated_requests import REPEAT_WINDOW_COUNT
 from weft.model.batch import Batch, SealedBatch, seal
 from weft.model.commands import Command, OpenLedger, OpenTerm
 from weft.model.constants import REQUEST_MS_MAX, LedgerPolicy
@@ -47,8 +47,8 @@ from weft.model.errors import (
 from weft.model.events import Event
 from weft.model.ids import Cause, NodeId, Position, RequestId, Term
 from weft.runtime.interfaces import Clock, Random
+from weft.runtime.telemetry import Log, Metrics
 from weft.runtime.waiting import shielded
-from weft.telemetry import Log, Metrics
 
 BATCH_COMMANDS_MAX: Final = 512
 """Commands in one batch. A larger batch would save little per sync, and delay its first command."""

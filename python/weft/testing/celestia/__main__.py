@@ -13,9 +13,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from weft.api.server.asgi import Receive, Scope, Send
+from weft.api.server.server import HttpServer, bind
 from weft.config import join_address
-from weft.serve.asgi import Receive, Scope, Send
-from weft.serve.server import HttpServer, bind
 from weft.testing.celestia.app import NodeDouble, mint_token
 from weft.testing.celestia.chain import ChainDouble, Fate
 

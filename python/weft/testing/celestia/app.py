@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from typing import Any, Final
 
-from weft.serve.asgi import Receive, Scope, Send
+from weft.api.server.asgi import Receive, Scope, Send
 from weft.testing.celestia.chain import ChainDouble
 from weft.testing.celestia.methods import METHODS, NodeError, Permission, WrongRequest
 

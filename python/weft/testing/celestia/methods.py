@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple, Protocol
 
-from weft.availability.layers.celestia.commitment import share_commitment
+from weft.ledger.availability.layers.celestia.commitment import share_commitment
 from weft.model.celestia_namespace import NAMESPACE_BYTES, Namespace, parse_namespace
 from weft.model.errors import InvalidField
 from weft.testing.celestia.chain import Blob, ChainDouble, Fate

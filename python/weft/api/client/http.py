@@ -1,0 +1,458 @@
+"""Sends the client's requests with httpx. No other file of this package uses httpx."""
+
+import errno
+import os
+import socket
+import ssl
+import threading
+import weakref
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+
+from msgspec import structs
+
+from weft.api.client.encryption import PROBE, CoordinatorEncryption
+from weft.api.client.failover import Failover
+from weft.api.client.interfaces import AsyncStreamed, Request, Response, Streamed
+from weft.api.client.own_actor import own_actor
+from weft.config import advice_for_second_user, is_loopback, read_authorities
+from weft.model.actor import ACTOR_HEADER
+from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
+from weft.model.keyring import Keyring
+from weft.model.remedy import MTU_REMEDY
+from weft.model.url_redaction import redact
+from weft.runtime.https import causes_of, common_authorities, tls_failure
+from weft.runtime.httpx_import import httpx
+
+# Most programs have no event loop, and start sooner without asyncio.
+if TYPE_CHECKING:
+    import asyncio
+
+    from weft.runtime.http_pool import HttpPool
+
+# A waiting heartbeat holds one connection, and so does each thread that sends requests; more than this is a leak.
+_CONNECTIONS_MAX = 32
+# Errors when this machine lacks resources for a connection: no byte of the request was sent.
+_RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
+
+_UNTRUSTED_BYTES_MAX: Final = 16 << 20
+
+_NOT_YET_VALID: Final = 9
+"""OpenSSL's `X509_V_ERR_CERT_NOT_YET_VALID`. The certificates of earlier versions begin in 1975."""
+
+
+class _Security(NamedTuple):
+    """How a request travels: in clear text, to an https:// URL, or through the TLS of a cluster with these secrets."""
+
+    kind: Literal["plain", "https", "cluster"]
+    trusted: tuple[bytes, ...] = ()
+
+
+class _ThreadState(threading.local):
+    """Whether the current thread may hold the lock of a shared pool."""
+
+    is_in_pool = False
+
+
+class SyncHttpxHttp:
+    """Sends requests over connection pools, from any thread. A forked child gets its own pools.
+
+    A finalizer or a signal handler can run while its thread holds a pool's lock, which is not reentrant. So a nested
+    request has a connection for itself, and so has each stream, which the garbage collector may close anywhere.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *others: str,
+        transport: httpx.BaseTransport | None = None,
+        keyring: Callable[[], Keyring] | None = None,
+    ) -> None:
+        """`others` are further coordinators of the same cluster."""
+        self._failover = Failover((url, *others))
+        self._url = url
+        self._transport = transport
+        self._encryption = CoordinatorEncryption(url, keyring=keyring)
+        self._pools: dict[_Security, httpx.Client] = {}
+        self._stream_owners: dict[httpx.Response, int] = {}
+        self._thread = _ThreadState()
+        self._process_id = os.getpid()
+        self._is_closed = False
+
+    def send(self, request: Request, timeout_s: float) -> Response:
+        """Send the request and read the whole answer."""
+        with self._failover.route(request) as routed:
+            self._probe(routed, timeout_s)
+            return self._failover.accept(routed, self._send(routed, timeout_s))
+
+    @contextmanager
+    def stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
+        """Send the request and yield the answer as it arrives."""
+        with self._failover.route(request) as routed, self._stream(routed, quiet_s) as answer:
+            self._failover.learn(routed, answer.status, answer.headers)
+            yield answer
+
+    @contextmanager
+    def _stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
+        self._probe(request, quiet_s)
+        request, security = _secured(self._url, request, self._encryption)
+        with (
+            _map_errors(self._url, request, quiet_s, security) as attempt,
+            self._new_client(security) as client,
+            client.stream(**_call(self._url, request, quiet_s, security, self._failover)) as answer,
+        ):
+            attempt.is_answered = True
+            self._encryption.learn(answer.headers, is_verified=security.kind != "plain")
+            self._stream_owners[answer] = os.getpid()
+            try:
+                yield Streamed(status=answer.status_code, headers=_headers(answer), parts=answer.iter_bytes())
+            finally:
+                del self._stream_owners[answer]
+
+    def _probe(self, request: Request, timeout_s: float) -> None:
+        if self._encryption.needs_probe(request) and self._transport is None:
+            with _unsent():
+                self._send(structs.replace(PROBE, at=request.at), timeout_s)
+
+    def _send(self, request: Request, timeout_s: float) -> Response:
+        request, security = _secured(self._url, request, self._encryption)
+        open_client = self._new_client if self._is_closed or self._thread.is_in_pool else self._enter_pool
+        with _map_errors(self._url, request, timeout_s, security), open_client(security) as client:
+            response = _response(client.request(**_call(self._url, request, timeout_s, security, self._failover)))
+        self._encryption.learn(response.headers, is_verified=security.kind != "plain")
+        return response
+
+    def close(self) -> None:
+        """Close all connections. A later request, as for a lease that forked children kept, has one for itself."""
+        self._is_closed = True
+        for answer, process_id in self._stream_owners.copy().items():
+            if process_id == os.getpid():  # A forked child shares its parent's connections.
+                _disconnect(answer)
+        if not self._thread.is_in_pool:  # Otherwise the interrupted request closes them.
+            self._close_pools()
+
+    @contextmanager
+    def _enter_pool(self, security: _Security) -> Iterator[httpx.Client]:
+        try:
+            self._thread.is_in_pool = True
+            pools = self._own_pools()
+            # Of two threads that come here at once, both use the pool of the first.
+            yield pools.get(security) or pools.setdefault(security, self._new_client(security))
+        finally:
+            self._thread.is_in_pool = False
+            if self._is_closed:
+                self._close_pools()
+
+    def _close_pools(self) -> None:
+        pools, self._pools = self._own_pools(), {}
+        for pool in list(pools.values()):
+            pool.close()
+
+    def _own_pools(self) -> dict[_Security, httpx.Client]:
+        if os.getpid() != self._process_id:
+            # A child would read its parent's responses, or wait for a lock that a thread of the parent held.
+            self._pools, self._process_id = {}, os.getpid()
+        return self._pools
+
+    def _new_client(self, security: _Security) -> httpx.Client:
+        return httpx.Client(
+            base_url=_split_login(self._url)[0], transport=self._transport, **_settings(security, self._encryption)
+        )
+
+
+class AsyncHttpxHttp:
+    """Like `SyncHttpxHttp`, for asyncio. Each event loop has its own pools: a connection works only in its own loop.
+
+    Tests pass a transport that calls the application directly.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *others: str,
+        transport: httpx.AsyncBaseTransport | None = None,
+        encryption: CoordinatorEncryption | None = None,
+        fails_over: bool = True,
+        is_trusted: bool = True,
+    ) -> None:
+        """Unless the server `is_trusted`, `send` limits the size and the duration of the whole response."""
+        self._is_trusted = is_trusted
+        self._failover = Failover((url, *others), is_on=fails_over)
+        self._url = url
+        self._transport = transport
+        self._encryption = encryption or CoordinatorEncryption(url)
+        self._pools: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, dict[_Security, HttpPool]] = (
+            weakref.WeakKeyDictionary()
+        )
+
+    async def send(self, request: Request, timeout_s: float) -> Response:
+        """Send the request and read the whole answer."""
+        with self._failover.route(request) as routed:
+            await self._probe(routed, timeout_s)
+            return self._failover.accept(routed, await self._send(routed, timeout_s))
+
+    @asynccontextmanager
+    async def stream(self, request: Request, quiet_s: float) -> AsyncIterator[AsyncStreamed]:
+        """Send the request and yield the answer as it arrives."""
+        with self._failover.route(request) as routed:
+            async with self._stream(routed, quiet_s) as answer:
+                self._failover.learn(routed, answer.status, answer.headers)
+                yield answer
+
+    @asynccontextmanager
+    async def _stream(self, request: Request, quiet_s: float) -> AsyncIterator[AsyncStreamed]:
+        await self._probe(request, quiet_s)
+        request, security = _secured(self._url, request, self._encryption)
+        with _map_errors(self._url, request, quiet_s, security) as attempt:
+            async with (
+                self._pool(security).lease(quiet_s) as client,
+                client.stream(**_call(self._url, request, quiet_s, security, self._failover)) as answer,
+            ):
+                attempt.is_answered = True
+                self._encryption.learn(answer.headers, is_verified=security.kind != "plain")
+                yield AsyncStreamed(status=answer.status_code, headers=_headers(answer), parts=answer.aiter_bytes())
+
+    async def _probe(self, request: Request, timeout_s: float) -> None:
+        if self._encryption.needs_probe(request) and self._transport is None:
+            with _unsent():
+                await self._send(structs.replace(PROBE, at=request.at), timeout_s)
+
+    async def _send(self, request: Request, timeout_s: float) -> Response:
+        request, security = _secured(self._url, request, self._encryption)
+        with _map_errors(self._url, request, timeout_s, security):
+            async with self._pool(security).lease(timeout_s) as client:
+                call = _call(self._url, request, timeout_s, security, self._failover)
+                if self._is_trusted:
+                    response = _response(await client.request(**call))
+                else:
+                    response = await _bounded_response(client, call, timeout_s)
+        self._encryption.learn(response.headers, is_verified=security.kind != "plain")
+        return response
+
+    async def close(self) -> None:
+        """Close the connections of this event loop. Those of a loop that has ended are closed with it."""
+        import asyncio
+
+        for pool in self._pools.pop(asyncio.get_running_loop(), {}).values():
+            await pool.close()
+
+    def _pool(self, security: _Security) -> "HttpPool":
+        import asyncio
+
+        from weft.runtime.http_pool import HttpPool
+
+        pools = self._pools.setdefault(asyncio.get_running_loop(), {})
+        if security not in pools:
+            settings = _settings(security, self._encryption)
+            connect = partial(
+                httpx.AsyncClient, base_url=_split_login(self._url)[0], transport=self._transport, **settings
+            )
+            pools[security] = HttpPool(connect, _CONNECTIONS_MAX)
+        return pools[security]
+
+
+class _Attempt:
+    """Whether the answer to a streamed request has begun."""
+
+    is_answered = False
+
+
+def _disconnect(answer: httpx.Response) -> None:
+    """Shut down a stream's connection. Unlike closing the response, this takes no lock and wakes a blocked reader."""
+    if (connection := answer.extensions.get("network_stream")) is not None:
+        with suppress(OSError):
+            # After `SSLSocket.shutdown`, the reader would receive the ciphertext that is still buffered.
+            socket.socket.shutdown(connection.get_extra_info("socket"), socket.SHUT_RDWR)
+
+
+@contextmanager
+def _unsent() -> Iterator[None]:
+    """Around a probe: if its connection ends, the request that waits for it has certainly not arrived."""
+    try:
+        yield
+    except Disconnected as error:
+        raise Unreachable(error.message) from error
+
+
+@contextmanager
+def _map_errors(url: str, request: Request, timeout_s: float, security: _Security) -> Iterator[_Attempt]:
+    """Raise this package's exceptions for transport errors."""
+    attempt = _Attempt()
+    try:
+        yield attempt
+    # Under uvloop, anyio raises AttributeError if a new connection is reset at once.
+    except (httpx.HTTPError, OSError, AttributeError) as error:
+        if attempt.is_answered and not isinstance(error, httpx.HTTPError):
+            # The caller's own error while it reads the answer, as from a full disk.
+            raise
+        shown = redact(request.at or url)
+        if security.kind == "cluster" and (refusal := _cluster_tls_failure(error, shown)) is not None:
+            raise refusal from error
+        raise _failure(error, request, shown, timeout_s) from error
+
+
+def _call(url: str, request: Request, timeout_s: float, security: _Security, failover: Failover) -> dict[str, Any]:
+    """The arguments that httpx takes."""
+    _check_tls(url, request)
+    url, login = _split_login(request.at or url)
+    address = (url if request.at else "") + request.target
+    return {
+        "method": request.method,
+        "url": _as_https(url) + request.target if security.kind == "cluster" else address,
+        "auth": login,
+        "headers": dict(request.headers) | ({} if request.method == "GET" else {ACTOR_HEADER: own_actor()}),
+        "content": request.body,
+        # A running coordinator accepts at once; a longer wait for the connection would only hide that it is gone.
+        "timeout": httpx.Timeout(timeout_s, connect=min(timeout_s, 1.0 if failover.has_others else 2.0)),
+    }
+
+
+def _split_login(url: str) -> tuple[str, tuple[str, str] | None]:
+    """The URL without its user and password, and these. httpx logs the URL of each request."""
+    if "@" not in url or not (parsed := httpx.URL(url)).userinfo:
+        return url, None
+    return str(parsed.copy_with(userinfo=b"")), (parsed.username, parsed.password)
+
+
+def _check_tls(url: str, request: Request) -> None:
+    """Raise Unreachable if a request may not go to another coordinator that a follower named.
+
+    The named address may be anywhere, because the coordinator that names it already has the token. But a token sent
+    over TLS is never sent without it, even if a coordinator names such an address.
+    """
+    if request.at is not None and url.lower().startswith("https://") and not request.at.startswith("https://"):
+        raise Unreachable(
+            f"the coordinator at {redact(url)} names {redact(request.at)} as the writer, which does not use TLS, so "
+            "the request is not sent there: set an https:// address in WEFT_ADVERTISE",
+            url=redact(request.at),
+        )
+
+
+def _as_https(url: str) -> str:
+    """An http:// URL for TLS on the same port."""
+    parsed = httpx.URL(url)
+    return str(parsed.copy_with(scheme="https", port=parsed.port or 80)).rstrip("/")
+
+
+def _secured(url: str, request: Request, encryption: CoordinatorEncryption) -> tuple[Request, _Security]:
+    request, trusted = encryption.authorize(request)
+    if (request.at or url).lower().startswith("https://"):
+        return request, _Security("https")
+    return request, _Security("cluster", trusted) if encryption.wraps(request.at or url) else _Security("plain")
+
+
+def _settings(security: _Security, encryption: CoordinatorEncryption) -> dict[str, Any]:
+    """A pool's settings. Loading the trusted authorities takes 25 ms, so only a pool for https:// does it."""
+    contexts: dict[str, Callable[[], ssl.SSLContext]] = {
+        "plain": partial(ssl.SSLContext, ssl.PROTOCOL_TLS_CLIENT),
+        "https": _trusted,
+        "cluster": partial(encryption.context, security.trusted),
+    }
+    return {
+        "verify": contexts[security.kind](),
+        "limits": httpx.Limits(max_connections=_CONNECTIONS_MAX, max_keepalive_connections=_CONNECTIONS_MAX),
+        # A web proxy must not come between machines of a cluster.
+        "trust_env": False,
+    }
+
+
+_LARGE_PACKETS = "; if small requests such as /health work, the network drops large packets: check the MTU"
+
+
+def remedy_without_answer(url: str) -> str:
+    """What to do where nothing answers at a coordinator's URL."""
+    if is_loopback(httpx.URL(url).host):
+        return advice_for_second_user(os.environ) or "start one with `weft up`, or set WEFT_COORDINATOR"
+    return "is Weft running on that machine, and is the port open to this one? If it moved, set WEFT_COORDINATOR"
+
+
+def _trusted() -> ssl.SSLContext:
+    return read_authorities(os.environ) or common_authorities()
+
+
+def _response(answer: httpx.Response) -> Response:
+    return Response(status=answer.status_code, headers=_headers(answer), body=answer.content)
+
+
+async def _bounded_response(client: httpx.AsyncClient, call: dict[str, Any], timeout_s: float) -> Response:
+    """httpx's own timeout applies to each read, and it decompresses a body to any size."""
+    import asyncio
+
+    body, headers = bytearray(), call["headers"] | {"accept-encoding": "identity"}
+    try:
+        async with asyncio.timeout(timeout_s), client.stream(**call | {"headers": headers}) as answer:
+            async for part in answer.aiter_raw():
+                body += part
+                if len(body) > _UNTRUSTED_BYTES_MAX:
+                    raise httpx.ReadError("the response is too large")
+    except TimeoutError as error:
+        raise httpx.ReadTimeout("the response did not end in time") from error
+    return Response(status=answer.status_code, headers=_headers(answer), body=bytes(body))
+
+
+def _headers(answer: httpx.Response) -> Mapping[str, str]:
+    return MappingProxyType({name.lower(): value for name, value in answer.headers.items()})
+
+
+def _failure(error: Exception, request: Request, url: str, timeout_s: float) -> Failed:
+    """The exception for a transport error. Its class tells the caller whether the request may have arrived."""
+    shortage = _resource_shortage(error)
+    if shortage is not None:
+        return Unreachable(
+            f"this process cannot open a connection to the coordinator at {url}: {shortage}; raise its limits "
+            "(ulimit -n), or close files and connections",
+            url=url,
+        )
+    if (refused := tls_failure(error, url)) is not None:
+        return Unreachable(refused, url=url)
+    match error:
+        case httpx.ConnectTimeout() if "handshake" in str(error) and not is_loopback(httpx.URL(url).host):
+            # The first message of a handshake with a post-quantum key fills more than one packet.
+            return Unreachable(
+                f"cannot reach the coordinator at {url}: it accepts connections, but its TLS handshake does not end. "
+                f"Either it is paused or overloaded, or the network drops large packets. {MTU_REMEDY}",
+                url=url,
+            )
+        case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.PoolTimeout():
+            return Unreachable(
+                f"cannot reach the coordinator at {url}; {remedy_without_answer(url)}", url=url, is_silent=True
+            )
+        case httpx.TimeoutException():
+            return TimedOut(
+                f"the coordinator at {url} did not respond to {request.method} {request.target} within "
+                f"{timeout_s:.0f} s" + ("" if is_loopback(httpx.URL(url).host) else _LARGE_PACKETS)
+            )
+        case _:
+            return Disconnected(
+                f"the connection to the coordinator at {url} closed during {request.method} {request.target}"
+            )
+
+
+def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
+    """The exception if the peer is not a coordinator of this encrypted cluster. Nothing was sent to it."""
+    for one in causes_of(error):
+        if isinstance(one, ssl.SSLCertVerificationError) and one.verify_code == _NOT_YET_VALID:
+            return Unreachable(f"the certificate of {url} is not valid yet; set this machine's clock", url=url)
+        if isinstance(one, ssl.SSLCertVerificationError):
+            return BadToken(
+                f"the coordinator at {url} has a different secret; `weft join` there prints the correct one. "
+                "Quotes around WEFT_SECRET are part of the secret. After a rotation, pass it to `weft secret set` here"
+            )
+        if isinstance(one, ssl.SSLError) and one.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+            return Unreachable(
+                f"the cluster is encrypted, and {url} does not accept TLS; upgrade the coordinator, or give a proxy "
+                "in front of it an https:// address; WEFT_ENCRYPTION=off sends requests unencrypted",
+                url=url,
+            )
+    return None
+
+
+def _resource_shortage(error: BaseException) -> str | None:
+    """The kernel's error message if this machine lacks resources."""
+    for one in causes_of(error):
+        if isinstance(one, OSError) and one.errno in _RESOURCE_ERRNOS:
+            return one.strerror
+    return None

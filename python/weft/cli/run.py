@@ -1,0 +1,121 @@
+"""`weft run`: runs a program whose memory may grow beyond this machine's."""
+
+import os
+import secrets
+import shutil
+from pathlib import Path
+
+import click
+
+from weft.cli.connection import coordinator_option, replicas_option
+from weft.cli.failure import failures_as_sentences
+from weft.dataplane import measure_memory
+from weft.jobs.diagnostics.system_failures import find_system_obstacle
+from weft.jobs.job_sizes import JobSizes
+from weft.jobs.messages import warn
+from weft.jobs.outage_notice import OUTAGE_TIMEOUT_S
+from weft.jobs.planning import choose_mode, plan, plan_in_job, region_safe_name
+from weft.jobs.preload_library import run_by_library
+from weft.jobs.sizes import without_other_jobs
+from weft.jobs.slurm.description import read_job
+from weft.jobs.swap.launch import run_by_swap
+from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
+from weft.runtime.command_failed import CommandFailed
+from weft.runtime.open_files_limit import raise_open_files_limit
+
+
+@click.command("run", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, metavar="-- PROGRAM [ARGUMENT]...")
+@click.option(
+    "--local",
+    metavar="SIZE",
+    help="Local memory limit; by default half of the free memory, or nearly all of it in a cgroup with a memory limit "
+    "or under `weft job`. Jobs without this option share their cgroup.",
+)
+@click.option(
+    "--remote",
+    metavar="SIZE",
+    help="Remote memory limit; by default half of what the lenders have free, or under `weft job` the whole pool. "
+    "With 0, no cluster is needed.",
+)
+@replicas_option
+@click.option(
+    "--outage-timeout",
+    type=click.IntRange(0, OUTAGE_TIMEOUT_S_MAX),
+    default=OUTAGE_TIMEOUT_S,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for remote memory that is unreachable. Memory that is known to be lost fails at once.",
+)
+@click.option(
+    "--wait-all",
+    "waits_for_all",
+    is_flag=True,
+    help="Serve the job until its last process has exited, as for a daemon. By default, processes that outlive the "
+    "program may finish their work, and idle ones are killed.",
+)
+@click.option("--library", "way", flag_value="library", help="Use the LD_PRELOAD library, as by default.")
+@click.option(
+    "--swap",
+    "way",
+    flag_value="swap",
+    help="Use kernel swap, as a static program needs. It needs root, and can store other programs' pages on lenders.",
+)
+@click.option(
+    "-v", "--verbose", is_flag=True, help="Print the mode, its reason, the limits, and a memory summary on exit."
+)
+@coordinator_option
+def run(
+    command: tuple[str, ...],
+    local: str | None,
+    remote: str | None,
+    replicas: int,
+    outage_timeout: int,
+    waits_for_all: bool,
+    way: str | None,
+    verbose: bool,
+    coordinator: str | None,
+) -> None:
+    """Run an unmodified program with compressed and remote memory.
+
+    Pages over the local limit are compressed, evicted to the lenders, and fetched on the next access. The eviction
+    policy cannot see reads: it first evicts the pages that sequential scans will reach last. Without a cluster, pages
+    are only compressed. Weft uses an LD_PRELOAD library; a program that cannot load one needs --swap.
+    Exits with the program's status.
+    """
+    raise_open_files_limit()
+    if (shortage := find_system_obstacle()) is not None:
+        raise CommandFailed(shortage)
+    found = shutil.which(command[0])
+    if found is None:
+        raise CommandFailed(f"program {command[0]!r} not found")
+    chosen, reason = choose_mode(Path(found), way)
+    if verbose:
+        warn(reason)
+    with failures_as_sentences():
+        # Swap mode reserves all of --remote at once, so the whole pool is no default for it.
+        if chosen == "library" and (job := read_job(os.environ, coordinator)) is not None:
+            planned = JobSizes(os.environ, job, without_other_jobs(measure_memory()), local)
+            click.get_current_context().with_resource(planned.capping_lender())
+            url, sizes = plan_in_job(planned, job.coordinator, remote, replicas)
+        else:
+            url, sizes = plan(coordinator, local, remote, replicas, may_be_alone=chosen == "library")
+    if verbose:
+        warn(sizes.describe())
+    region = f"run/{region_safe_name(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
+    with failures_as_sentences():
+        if chosen == "library":
+            run_by_library(
+                url,
+                region,
+                command,
+                sizes,
+                is_verbose=verbose,
+                outage_timeout_s=outage_timeout,
+                waits_for_all=waits_for_all,
+            ).exit()
+        if url is None:
+            raise CommandFailed(
+                f"--remote 0 leaves nothing to swap to, and only the LD_PRELOAD library compresses; {reason}"
+            )
+        run_by_swap(url, region, command, sizes, outage_timeout, waits_for_all=waits_for_all).exit()

@@ -1,1 +1,0 @@
-"""`weft secret`: rotates the cluster's secret, and shows who holds it."""

@@ -1,5 +1,0 @@
-"""Regions and objects of a cluster as files in a folder, for any program: `mount`. `mount_source` caches a dataset."""
-
-from weft.client.mount.mounting import mount, mount_source
-
-__all__ = ["mount", "mount_source"]

@@ -1,0 +1,1 @@
+"""`start_pager`: a range of memory that the processes of several machines share."""

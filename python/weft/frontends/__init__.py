@@ -1,0 +1,1 @@
+"""Servers that present the pool to unmodified programs: as files, and as the memory of virtual machines."""

@@ -1,0 +1,1 @@
+"""Explains why a job was slow, failed, or exceeded its limit."""

@@ -1,0 +1,91 @@
+"""Chooses a job's mode, its cluster and its sizes."""
+
+import os
+from pathlib import Path
+from typing import Final
+
+from weft import config
+from weft.client import connect
+from weft.client.connection.command_timeout import PATIENCE_S, patience_for
+from weft.client.regions.lenders_elsewhere import describe_lack
+from weft.dataplane import report_machine
+from weft.jobs.job_sizes import JobSizes
+from weft.jobs.messages import warn
+from weft.jobs.sizes import Sizes, plan_sizes, plan_sizes_alone
+from weft.jobs.swap.launch import find_swap_obstacle
+from weft.jobs.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
+from weft.model.errors import Unreachable
+from weft.model.sizes import parse_size
+from weft.runtime.command_failed import CommandFailed
+from weft.runtime.container import in_container
+
+_ALONE: Final = (
+    "no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
+    "0` to skip this check"
+)
+_SWAP_INSTEAD: Final = (
+    "Use `weft run --swap`, which adds a swap area for the whole machine, so other programs' pages can be stored on "
+    "lenders too"
+)
+
+
+def plan(
+    coordinator: str | None, local: str | None, remote: str | None, replicas: int, *, may_be_alone: bool
+) -> tuple[str | None, Sizes]:
+    """The coordinator's URL, and the program's memory. Without a URL, it has only that of this machine.
+
+    A cluster that the user has named or set up must answer: its memory is counted on.
+    """
+    if remote is not None and parse_size(remote) == 0:
+        return None, plan_sizes_alone(local)
+    with connect(coordinator, patience_s=patience_for(coordinator)) as cluster:
+        try:
+            sizes = plan_sizes(cluster, local, remote, replicas)
+            lack = describe_lack(cluster)
+        except Unreachable:
+            is_wanted = coordinator is not None or remote is not None or replicas > 1
+            if is_wanted or not may_be_alone or config.names_coordinator(os.environ):
+                raise
+            warn(_ALONE)
+            return None, plan_sizes_alone(local)
+        if lack is not None:
+            warn(lack)
+        return ",".join(cluster.urls), sizes
+
+
+def plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int) -> tuple[str | None, Sizes]:
+    """The same with the pool of `weft job`."""
+    if remote is not None and parse_size(remote) == 0:
+        return None, planned.plan_alone()
+    with connect(url, patience_s=PATIENCE_S) as cluster:
+        members = cluster.describe().members
+    # What they offer now may still be low because of the job's previous program.
+    lent_bytes = {str(member.node_id): max(member.lend_bytes, member.lend_bytes_max) for member in members}
+    sizes, lack = planned.plan(lent_bytes, remote, replicas)
+    if lack is not None and planned.tasks.is_first:
+        warn(lack)
+    return url if sizes.remote_bytes else None, sizes
+
+
+def choose_mode(program: Path, way: str | None) -> tuple[str, str]:
+    """How the program gets its memory, and why. Raises CommandFailed if there is no way here."""
+    if way == "swap":
+        if (no_swap := find_swap_obstacle()) is not None:
+            raise CommandFailed(f"`weft run --swap` does not work here: {no_swap}")
+        return "swap", f"using kernel swap for {program}: --swap was given"
+    no_library = find_obstacle_in_file(program) or find_obstacle(program)
+    if no_library is None:
+        gate = ", and intercepting its system calls, because this user may not handle page faults in them"
+        return "library", f"using the LD_PRELOAD library for {program}{gate if needs_gate() else ''}"
+    # Swap mode needs `--privileged`, which is too much to ask of a container that only lacks userfaultfd.
+    is_flag_enough = in_container() and not report_machine().get("userfaultfd") and not find_obstacle_in_file(program)
+    if way == "library" or is_flag_enough:
+        raise CommandFailed(f"`weft run` does not work here: {no_library}")
+    no_swap = find_swap_obstacle()
+    also = f". {_SWAP_INSTEAD}" if no_swap is None else f", and {no_swap}"
+    raise CommandFailed(f"`weft run` does not work here: {no_library}{also}")
+
+
+def region_safe_name(name: str) -> str:
+    """A program's name, as far as it can be in the name of a region."""
+    return "".join(letter if letter.isascii() and letter.isalnum() else "-" for letter in name)[:32]

@@ -1,0 +1,140 @@
+"""Measures what the budget depends on, and sends the pager each change."""
+
+import os
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+from weft.client.regions.region_of_other_process import Say
+from weft.dataplane import MachineMemory, measure_memory
+from weft.jobs.process_memory import measure_process, proportional_bytes
+from weft.jobs.process_tree import descendants
+from weft.jobs.sizes import Sizes
+from weft.jobs.supervision.budget import UNPAGED_ALLOWANCE_BYTES, Overflow, plan_budget, spare_bytes, with_hysteresis
+from weft.jobs.supervision.sharing import PAUSE_S, Sharing
+from weft.jobs.supervision.use import Use
+
+_GROWTH_BYTES_PER_S: Final = 2 << 30
+"""About how fast a program fills memory. The next measurement is due before that could use up the headroom."""
+_PROCESSES_PAUSE_S_MIN: Final = 0.1
+_PRESSURE_PAUSE_S_MIN: Final = 0.02
+_PAUSE_S_MAX: Final = 1.0
+_SAMPLE_PART: Final = 125
+"""Each of the loops takes at most this part of a CPU."""
+
+
+class BudgetKeeper:
+    """The budget of the processes below this one. `use` returns the pager's current report."""
+
+    def __init__(self, sizes: Sizes, use: Callable[[], Use], send: Say) -> None:
+        self._budget_bytes = sizes.local_bytes
+        self._may_grow, self._has_grown = sizes.may_grow, False
+        self._sharing = Sharing(sizes)
+        self._overflow = Overflow(sizes.local_bytes)
+        self._connected_bytes = 0
+        """The resident memory of the connected processes, until paging begins."""
+        self._use, self._send = use, send
+        self._unconnected: dict[int, int] = {}
+        self._unconnected_bytes = 0
+        self._lock = threading.Lock()
+
+    @property
+    def unpaged_bytes(self) -> int:
+        """All anonymous resident memory of the job that the pager does not manage."""
+        return self._use().unpaged_bytes + self._unconnected_bytes
+
+    def join_cgroup(self) -> None:
+        """Get the job's share of its cgroup. Call this before the program starts."""
+        self._sharing.join()
+        if not self._sharing.is_alone:
+            self._adjust(0, measure_memory())
+
+    def leave_cgroup(self) -> None:
+        """Leave the job's share to the others."""
+        with self._lock:
+            self._sharing.close()
+
+    def note(self, use: Use) -> None:
+        """Adjust the budget to a report that has just arrived, so that it matches the available memory."""
+        if use.is_paging:
+            memory = measure_memory()
+            # Near the size of its working set, a tenth more memory spares a job many faults. Other jobs keep
+            # that tenth for bursts, such as copies on write.
+            if self._may_grow and use.is_thrashing and len(use.processes) == 1:
+                self._has_grown = True
+            elif len(use.processes) != 1:
+                self._has_grown = False
+            self._overflow.note(use)
+            self._adjust(use.here_bytes, memory)
+
+    def watch_processes(self, has_ended: threading.Event) -> None:
+        """Sample the memory that the pager does not report, until the job `has_ended`."""
+        _repeat(self._sample_processes, _PROCESSES_PAUSE_S_MIN, has_ended)
+
+    def watch_pressure(self, has_ended: threading.Event) -> None:
+        """Lower the budget between reports: a file in /dev/shm can fill the margin faster than they arrive."""
+        _repeat(self._sample_pressure, _PRESSURE_PAUSE_S_MIN, has_ended)
+
+    def watch_other_jobs(self, has_ended: threading.Event) -> None:
+        """Follow the job's share of its cgroup, as other jobs start, grow and exit."""
+        if self._sharing.has_cgroup:
+            _repeat(self._sample_other_jobs, PAUSE_S, has_ended)
+
+    def _sample_other_jobs(self) -> int:
+        use, before_bytes = self._use(), self._sharing.limit_bytes
+        held_bytes = use.here_bytes if use.is_paging else self._connected_bytes
+        with self._lock:
+            self._sharing.update(held_bytes + max(0, self.unpaged_bytes - UNPAGED_ALLOWANCE_BYTES), use.evicted_bytes)
+        if self._sharing.limit_bytes < before_bytes:
+            self._adjust(held_bytes, measure_memory(), may_raise=False)
+        return 0
+
+    def _sample_pressure(self) -> int:
+        use, memory = self._use(), measure_memory()
+        if spare_bytes(memory) < 0:
+            self._adjust(max(use.here_bytes, use.budget_bytes), memory, may_raise=False)
+        return spare_bytes(memory)
+
+    def _sample_processes(self) -> int:
+        use = self._use()
+        connected = use.managed_bytes()
+        self._measure_unconnected(use, [one for one in descendants(os.getpid()) if one not in connected])
+        if use.is_paging:
+            return self._budget_bytes - use.here_bytes
+        self._connected_bytes = sum(measure_process(one).private_bytes for one in connected)
+        self._adjust(self._connected_bytes, measure_memory())
+        return self._budget_bytes - self._connected_bytes
+
+    def _measure_unconnected(self, use: Use, processes: list[int]) -> None:
+        before, sizes = self._unconnected, {one: measure_process(one).private_bytes for one in processes}
+        # A new child appears to have all of its parent's memory until it connects or executes a program, so memory
+        # counts only when two samples show it.
+        lasting = {one: min(size, before[one]) for one, size in sizes.items() if one in before}
+        if use.unpaged_bytes + sum(lasting.values()) > UNPAGED_ALLOWANCE_BYTES:
+            lasting = {one: min(size, proportional_bytes(one) or size) for one, size in lasting.items()}
+        unidentified_bytes = sum(one.resident_bytes for one in use.processes if one.pid == 0)
+        self._unconnected, self._unconnected_bytes = sizes, max(0, sum(lasting.values()) - unidentified_bytes)
+
+    def _adjust(self, held_bytes: int, memory: MachineMemory, *, may_raise: bool = True) -> None:
+        with self._lock:
+            self._overflow.local_bytes = self._sharing.limit_bytes
+            local_bytes = (
+                memory.total_bytes if self._has_grown and self._sharing.is_alone else self._sharing.limit_bytes
+            )
+            planned_bytes = plan_budget(
+                max(local_bytes, self._overflow.limit_bytes), self.unpaged_bytes, held_bytes, memory
+            )
+            next_bytes = with_hysteresis(self._budget_bytes, planned_bytes, local_bytes)
+            if next_bytes < self._budget_bytes or (may_raise and next_bytes > self._budget_bytes):
+                self._budget_bytes = next_bytes
+                self._send("local", {"size_bytes": next_bytes})
+
+
+def _repeat(sample: Callable[[], int], pause_s_min: float, has_ended: threading.Event) -> None:
+    """Call `sample` more often as the headroom that it returns shrinks."""
+    pause_s = pause_s_min
+    while not has_ended.wait(pause_s):
+        began_s = time.thread_time()
+        safe_s = min(sample() / _GROWTH_BYTES_PER_S, _PAUSE_S_MAX)
+        pause_s = max(pause_s_min, safe_s, _SAMPLE_PART * (time.thread_time() - began_s))

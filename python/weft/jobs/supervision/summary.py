@@ -1,0 +1,74 @@
+"""Reports where a job's memory was, and how long the job was stalled on it."""
+
+from collections.abc import Callable
+
+from weft.dataplane import measure_memory
+from weft.jobs.diagnostics.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_stalls
+from weft.jobs.outage_notice import OutageNotice
+from weft.jobs.process_memory import measure_process
+from weft.jobs.supervision.use import Use
+from weft.model.sizes import format_size
+
+
+class Summary:
+    """The history of one job, which is named after the process with the most evictions. Times are monotonic."""
+
+    def __init__(self, name: str, began_s: float, outage: OutageNotice, warn: Callable[[str], None]) -> None:
+        self.stalls = Stalls(began_s)
+        self.peak_bytes = 0
+        self._name, self._outage, self._warn = name, outage, warn
+        self._most_evicted = self._last = Use()
+        self._paged_count = self._evicted_pages_max = 0
+        self._has_warned_of_stalls = False
+
+    @property
+    def has_evicted(self) -> bool:
+        """Whether any memory was compressed or remote."""
+        return self._last.evicted_pages > 0 or self._most_evicted.evicted_bytes > 0
+
+    def note(self, use: Use, now_s: float) -> None:
+        """Take a report. Warns once if the job is stalled much of the time."""
+        self._last, self.peak_bytes = use, max(self.peak_bytes, use.peak_bytes)
+        self._most_evicted = max(self._most_evicted, use, key=lambda one: (one.evicted_bytes, one.here_bytes))
+        part = self.stalls.note(use.stalled_us / 1e6, now_s)
+        if part >= STALLED_PART_MIN and not self._has_warned_of_stalls and self._outage.age_s(now_s) >= WINDOW_S:
+            self._has_warned_of_stalls = True
+            managed = use.managed_bytes()
+            name = measure_process(max(managed, key=managed.__getitem__, default=0)).name or self._name
+            when, free_bytes = f"the last {WINDOW_S:.0f} s", measure_memory().available_bytes + use.here_bytes
+            self._warn(describe_stalls(name, part, when, self.peak_bytes, free_bytes, may_grow=True))
+
+    def note_exit(self, name: str, evicted_pages: int) -> None:
+        """Take the result of a process."""
+        self._paged_count += evicted_pages > 0
+        if evicted_pages > self._evicted_pages_max:
+            self._name, self._evicted_pages_max = name or self._name, evicted_pages
+
+    def conclude(self, now_s: float, *, is_verbose: bool) -> None:
+        """Print the summary if it was asked for, and the advice also after a long job that was often stalled."""
+        wall_s, part = self.stalls.whole(now_s)
+        is_wanted = is_verbose and self.has_evicted
+        if is_wanted:
+            self._warn(self._describe())
+            self._warn(self._describe_installs())
+        if is_wanted or (part >= STALLED_PART_MIN and WINDOW_S <= wall_s <= self._outage.age_s(now_s)):
+            free_bytes = measure_memory().available_bytes
+            self._warn(describe_stalls(self._name, part, f"its {wall_s:.1f} s", self.peak_bytes, free_bytes))
+
+    def _describe(self) -> str:
+        peak, last = self._most_evicted, self._last
+        processes = f"; {self._paged_count} processes were paged" if self._paged_count > 1 else ""
+        return (
+            f"{self._name} had {format_size(max(0, peak.here_bytes - peak.compressed_memory_bytes))} uncompressed, "
+            f"{format_size(peak.compressed_bytes)} compressed to {format_size(peak.compressed_memory_bytes)} and "
+            f"{format_size(peak.away_bytes)} remote; {last.evicted_pages:,} pages were evicted, "
+            f"{last.compressed_faults:,} faults hit the compressed tier, and {last.remote_faults:,} were remote"
+            f"{processes}"
+        )
+
+    def _describe_installs(self) -> str:
+        last = self._last
+        return (
+            f"{last.faults:,} faults took {last.install_calls:,} install calls, for {last.new_pages:,} new pages and "
+            f"{last.restored_pages:,} evicted ones"
+        )

@@ -1,0 +1,143 @@
+"""Runs a program whose memory the kernel swaps to other machines. Works for every program, and needs root."""
+
+import contextlib
+import os
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+
+from weft.jobs import program
+from weft.jobs.process_tree import descendants
+from weft.jobs.sizes import Sizes
+from weft.jobs.swap.control_group import (
+    ControlGroup,
+    find_escaped_limit,
+    find_swap_limit,
+    groups_left,
+    new_group,
+    own_tables,
+    task_limit,
+)
+from weft.jobs.swap.helper_processes import Setting
+from weft.jobs.swap.leftovers import FOLDER, remove_leftovers
+from weft.jobs.swap.swap_keeper import OUTGROWN, READY
+from weft.jobs.swap.zswap import is_zswap_enabled
+from weft.model.errors import NotSupported
+from weft.model.escaping import quote_word
+from weft.runtime.command_failed import CommandFailed
+from weft.runtime.container import in_container
+from weft.runtime.privileges import may_administer, may_setuid_programs_administer
+from weft.runtime.wrapped_program import Ending
+
+_DEVICES: Final = (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop"))
+"""Each with the kernel module that makes it."""
+
+
+def find_swap_obstacle() -> str | None:
+    """The first thing that `weft run --swap` lacks, with its remedy; None if there is none."""
+    if os.geteuid() != 0 and in_container() and not may_setuid_programs_administer():
+        return "this container has no permission to add swap areas; start it with `--user 0 --privileged`"
+    if os.geteuid() != 0:
+        command = quote_word(shutil.which("weft") or "weft")
+        return f"swapping to other machines requires root; run `sudo {command} run --swap …`"
+    if not may_administer():
+        return (
+            "this container has no permission to add swap areas; start it with `--privileged`, or run `weft run` on "
+            "the host"
+        )
+    for device, module in _DEVICES:
+        if not os.access(device, os.R_OK | os.W_OK):
+            return f"{device} is missing; run `modprobe {module}`, and in a container pass the device through"
+    if not Path("/proc/swaps").exists():
+        return "this kernel has no swap support; use one with CONFIG_SWAP"
+    if shutil.which("mkswap") is None:
+        return "`mkswap` is not installed; install the util-linux package"
+    try:
+        parent = new_group("weft").folder.parent
+    except NotSupported as error:
+        return str(error)
+    if not os.access(parent, os.W_OK) or _is_read_only(parent):
+        return f"cannot create a cgroup in {parent}; containers need `--privileged`"
+    swappiness = Path("/proc/sys/vm/swappiness").read_text()
+    return find_escaped_limit(_groups_left()) or find_swap_limit(parent, swappiness, has_zswap=is_zswap_enabled())
+
+
+def run_by_swap(
+    coordinator: str,
+    region: str,
+    command: Sequence[str],
+    sizes: Sizes,
+    outage_timeout_s: float = 0.0,
+    *,
+    waits_for_all: bool = False,
+) -> Ending:
+    """Run the program and return how it has ended. `region` is the name of its memory on other machines."""
+    number = f"{os.getpid()}-{secrets.token_hex(4)}"
+    setting = Setting(
+        folder=str(FOLDER / number),
+        group=str(new_group(f"weft-run-{number}").folder),
+        region=region,
+        coordinator=coordinator,
+        holder=f"{socket.gethostname()}:{os.getpid()}",
+        local_bytes=sizes.local_bytes,
+        remote_bytes=sizes.remote_bytes,
+        replicas=sizes.replicas,
+        outage_timeout_s=outage_timeout_s,
+    )
+    with _kept(setting) as keeping:
+        group = ControlGroup(Path(setting.group))
+        if (tasks := task_limit(_groups_left())) is not None:
+            group.limit_tasks(tasks)
+        ending = program.run(
+            command,
+            group.add_this_process,
+            place=group.add,
+            on_stop=lambda: _interrupt_file_server(keeping),
+            waits_for_all=waits_for_all,
+        )
+    if keeping.returncode not in (0, OUTGROWN):
+        click.echo(f"weft: {command[0]} was killed because its remote memory was lost", err=True)
+    return ending
+
+
+def _interrupt_file_server(keeper: subprocess.Popen[str]) -> None:
+    """Tell it that the program should exit. During an outage, it then stops waiting."""
+    for process in descendants(keeper.pid):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process, signal.SIGINT)
+
+
+@contextlib.contextmanager
+def _kept(setting: Setting) -> Iterator[subprocess.Popen[str]]:
+    """Keep the memory during the block. Yields the process that does so, whose status tells whether it was lost."""
+    process = setting.start("weft.jobs.swap.swap_keeper")
+    assert process.stdin is not None, "it is a pipe"
+    assert process.stdout is not None, "it is a pipe"
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        answer = process.stdout.readline().strip()
+        signal.signal(signal.SIGINT, before)
+        if answer != READY:
+            raise CommandFailed(answer or "the process that holds the program's memory has exited")
+        yield process
+    finally:
+        with contextlib.suppress(OSError):
+            process.stdin.close()
+        if process.wait() < 0:
+            # It was killed, and could not remove what it had set up.
+            remove_leftovers()
+
+
+def _groups_left() -> list[Path]:
+    return groups_left(*own_tables())
+
+
+def _is_read_only(folder: Path) -> bool:
+    return bool(os.statvfs(folder).f_flag & os.ST_RDONLY)

@@ -1,0 +1,241 @@
+"""Holdings: the region extents that each node holds or should hold.
+
+This file keeps three values about a node's running incarnation consistent: `holdings` (the regions of which it has
+extents), `reserved_bytes` (the sum of their sizes), and `generation` (that of the last event that changed what it
+should hold). Generations only grow, even when a node leaves and comes back, and when the log is set back to an older
+copy (see `TermGenerations`). So a report from an earlier membership is never mistaken for a current one.
+"""
+
+import msgspec
+
+from weft.ledger.core.array_generations import fenced
+from weft.ledger.core.state import Draft, View
+from weft.model.ids import Generation, NodeId, RegionId
+from weft.model.region import Band, Extent, ExtentCopy, Layout, Region, RegionState
+
+HELD_STATES = frozenset({RegionState.PLANNED, RegionState.READY, RegionState.DAMAGED})
+"""The states in which lenders should hold a region's extents. In the others they release them."""
+
+
+class AssignedExtent(msgspec.Struct, frozen=True, kw_only=True):
+    """One extent that a node should hold. `copy` is set while the node is still making its copy."""
+
+    region: Region
+    extent: Extent
+    copy: ExtentCopy | None = None
+
+
+def target_generation(view: View, node_id: NodeId) -> Generation:
+    """The version of a node's target: its own extents, and the endpoints of the other nodes.
+
+    Each term gives every node its target anew, because the log may have been set back since the node got the last one.
+    """
+    node = view.nodes.get(node_id)
+    own = node.generation if node is not None else Generation(0)
+    return max(own, view.marks.endpoints_generation, view.generations.first)
+
+
+def target_extents(view: View, node_id: NodeId) -> list[AssignedExtent]:
+    """The extents that a node should hold, in order of region and index."""
+    wanted: list[AssignedExtent] = []
+    for region_id in view.holdings.get(node_id) or ():
+        region = view.regions.get(region_id)
+        if region is None or region.state not in HELD_STATES:
+            continue
+        wanted.extend(
+            AssignedExtent(region=region, extent=extent, copy=copy_at(region, extent.index, node_id))
+            for extent in region.held_by(node_id)
+            if extent.index not in region.lost_extents
+        )
+    return wanted
+
+
+def copy_at(region: Region, index: int, node_id: NodeId) -> ExtentCopy | None:
+    """A node's copy of an extent, if it is making one."""
+    return next((copy for copy in region.copies if copy.index == index and copy.replica.node_id == node_id), None)
+
+
+def holders(view: View, region: Region) -> list[NodeId]:
+    """The nodes on which a part of the region was planned and that have not restarted since, in order of id."""
+    nodes = {replica.node_id for replica in region.holders()}
+    return sorted(node_id for node_id in nodes if region.region_id in (view.holdings.get(node_id) or ()))
+
+
+def touch(draft: Draft, node_id: NodeId) -> None:
+    """Raise a node's generation, because what it should hold has changed."""
+    node = draft.nodes.get(node_id)
+    if node is not None:
+        draft.nodes.put(node_id, msgspec.structs.replace(node, generation=draft.generation))
+
+
+def mark_endpoints_changed(draft: Draft) -> None:
+    """Raise the generation of endpoints, because every node should learn of a changed endpoint."""
+    draft.endpoints_generation = draft.generation
+
+
+def touch_holders(draft: Draft, region: Region) -> None:
+    """Raise the generation of every holder of a region."""
+    for node_id in holders(draft, region):
+        touch(draft, node_id)
+
+
+def add_holdings(draft: Draft, region: Region) -> None:
+    """Add a newly planned region to its lenders' holdings and reserved bytes."""
+    for replica in region.layout.lenders():
+        held = draft.holdings.get(replica.node_id) or ()
+        draft.holdings.put(replica.node_id, tuple(sorted((*held, region.region_id))))
+        _charge(draft, replica.node_id, sum(extent.size_bytes for extent in region.layout.extents_of(replica.node_id)))
+
+
+def add_holding(draft: Draft, region: Region, extent: Extent, node_id: NodeId) -> None:
+    """Add one more extent of a region to what a node holds."""
+    held = draft.holdings.get(node_id) or ()
+    if region.region_id not in held:
+        draft.holdings.put(node_id, tuple(sorted((*held, region.region_id))))
+    _charge(draft, node_id, extent.size_bytes)
+
+
+def release_holding(draft: Draft, changed: Region, extent: Extent, node_id: NodeId) -> None:
+    """Remove one extent from what a node holds. `changed` is the region without it."""
+    held = draft.holdings.get(node_id) or ()
+    if changed.region_id not in held:
+        return
+    _charge(draft, node_id, -extent.size_bytes)
+    if not changed.held_by(node_id):
+        _set_holdings(draft, node_id, tuple(other for other in held if other != changed.region_id))
+
+
+def release_holdings(draft: Draft, region: Region) -> None:
+    """Remove a region from its holders' holdings and reserved bytes."""
+    for node_id in holders(draft, region):
+        held = draft.holdings.get(node_id) or ()
+        _set_holdings(draft, node_id, tuple(other for other in held if other != region.region_id))
+        _charge(
+            draft,
+            node_id,
+            -sum(extent.size_bytes for extent in region.held_by(node_id) if extent.index not in region.lost_extents),
+        )
+
+
+def lose(draft: Draft, region: Region, indices: tuple[int, ...], error: str) -> None:
+    """Mark extents as lost, and give up copies of them. A region that was only planned fails instead."""
+    fresh = [index for index in indices if index not in region.lost_extents]
+    state, failure = region.state, region.error
+    if state is RegionState.PLANNED:
+        state, failure = RegionState.FAILED, error
+    elif state is RegionState.READY and fresh:
+        # Without lost extents, other replicas have everything, and programs may attach the region as before.
+        state = RegionState.DAMAGED
+    changed = msgspec.structs.replace(
+        region, state=state, error=failure, lost_extents=tuple(sorted((*region.lost_extents, *fresh)))
+    )
+    for extent in region.layout.extents():
+        if extent.index in fresh:
+            _release_replicas(draft, region, extent)
+    for copy in region.copies:
+        if copy.index in fresh:
+            extent = next(one for one in region.layout.extents() if one.index == copy.index)
+            changed = without_replica(changed, copy.index, copy.replica.node_id)
+            touch(draft, copy.replica.node_id)
+            release_holding(draft, changed, extent, copy.replica.node_id)
+    draft.regions.put(region.region_id, changed)
+    touch_holders(draft, changed)
+
+
+def without_replica(region: Region, index: int, node_id: NodeId) -> Region:
+    """The region without a node's replica or copy of an extent, in a layout of the next generation."""
+    bands = tuple(
+        msgspec.structs.replace(
+            band,
+            extents=tuple(_without(extent, node_id) if extent.index == index else extent for extent in band.extents),
+        )
+        for band in region.layout.bands
+    )
+    copies = tuple(copy for copy in region.copies if (copy.index, copy.replica.node_id) != (index, node_id))
+    return with_layout(region, bands, copies)
+
+
+def without_filling_copies(draft: Draft, region: Region, index: int) -> Region:
+    """An array without the copies that are being filled of an extent that has just lost a replica.
+
+    That replica may be their source. It gets no more writes, and a copy relies on its source for those that it ignores.
+    """
+    extent = next(one for one in region.layout.extents() if one.index == index)
+    for copy in region.copies if region.array is not None else ():
+        if copy.index == index and copy.is_filling:
+            region = without_replica(region, index, copy.replica.node_id)
+            touch(draft, copy.replica.node_id)
+            release_holding(draft, region, extent, copy.replica.node_id)
+    return region
+
+
+def with_layout(region: Region, bands: tuple[Band, ...], copies: tuple[ExtentCopy, ...]) -> Region:
+    """The region with other replicas or copies, in a layout of the next generation."""
+    layout = Layout(generation=Generation(region.layout.generation + 1), bands=bands)
+    return fenced(msgspec.structs.replace(region, layout=layout, copies=copies))
+
+
+def _without(extent: Extent, node_id: NodeId) -> Extent:
+    return msgspec.structs.replace(
+        extent, replicas=tuple(replica for replica in extent.replicas if replica.node_id != node_id)
+    )
+
+
+def lose_holdings(draft: Draft, node_id: NodeId, error: str) -> None:
+    """Mark everything as lost that an ended incarnation held. Update or remove the node's row before this."""
+    region_ids = draft.holdings.get(node_id)
+    if region_ids is None:
+        return
+    draft.holdings.remove(node_id)
+    for region_id in region_ids:
+        region = draft.regions.get(region_id)
+        assert region is not None, "a holding names an existing region"
+        region = _keep_survivors(draft, region, node_id)
+        gone = tuple(extent.index for extent in region.layout.extents_of(node_id) if _is_lost(draft, extent))
+        lose(draft, region, gone, error)
+
+
+def _keep_survivors(draft: Draft, region: Region, node_id: NodeId) -> Region:
+    """Drop an ended incarnation's replicas of extents that others have, and its copies."""
+    survived = [
+        extent.index for extent in region.held_by(node_id) if len(extent.replicas) > 1 and not _is_lost(draft, extent)
+    ]
+    copied = [copy.index for copy in region.copies if copy.replica.node_id == node_id]
+    for index in dict.fromkeys((*survived, *copied)):
+        region = without_replica(region, index, node_id)
+    for index in survived:
+        region = without_filling_copies(draft, region, index)
+    if survived or copied:
+        draft.regions.put(region.region_id, region)
+        touch_holders(draft, region)
+    return region
+
+
+def _is_lost(draft: Draft, extent: Extent) -> bool:
+    """Whether no replica of an extent is left on the incarnation that it was placed on."""
+    for replica in extent.replicas:
+        node = draft.nodes.get(replica.node_id)
+        if node is not None and node.incarnation == replica.incarnation:
+            return False
+    return True
+
+
+def _release_replicas(draft: Draft, region: Region, extent: Extent) -> None:
+    """Subtract a lost extent's bytes from the holders that still run."""
+    for replica in extent.replicas:
+        if region.region_id in (draft.holdings.get(replica.node_id) or ()):
+            _charge(draft, replica.node_id, -extent.size_bytes)
+
+
+def _set_holdings(draft: Draft, node_id: NodeId, held: tuple[RegionId, ...]) -> None:
+    if held:
+        draft.holdings.put(node_id, held)
+    else:
+        draft.holdings.remove(node_id)
+
+
+def _charge(draft: Draft, node_id: NodeId, size_bytes: int) -> None:
+    node = draft.nodes.get(node_id)
+    if node is not None:
+        reserved = node.reserved_bytes + size_bytes
+        draft.nodes.put(node_id, msgspec.structs.replace(node, reserved_bytes=reserved))

@@ -1,0 +1,1 @@
+"""Makes and verifies the receipts that a committee of coordinators signs together."""

@@ -1,0 +1,1 @@
+"""Finds the inference engines on this machine, and checks their health."""
