@@ -16,13 +16,14 @@ from typing import Any
 import weft
 from harness.fakes import FakeClock
 from weft.agent.rtt_schedule import PeerAddress, Peers
-from weft.coordinator.app import Coordinator, Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.core.silent_nodes import NODE_LOST_MS
 from weft.ledger.journal import MemoryJournal
 from weft.model.ids import NodeId
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.system_clock import SystemRandom
 from weft.runtime.telemetry import Log
+from weft.testing.coordinators import make_coordinator
 
 KEEPERS = 5
 """The nodes with object stores, in the jobs about objects."""
@@ -73,7 +74,7 @@ class Cluster:
     def __init__(self, journal: MemoryJournal | None = None) -> None:
         self.clock = FakeClock()
         self.journal = journal or MemoryJournal()
-        self.coordinator = Coordinator(
+        self.coordinator = make_coordinator(
             self.journal,
             self.clock,
             SystemRandom(),

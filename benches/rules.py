@@ -6,7 +6,7 @@ import time
 import tracemalloc
 
 from harness.core import CoreHarness
-from weft.coordinator.writer.writer import BATCH_COMMANDS_MAX
+from weft.coordinator.writer.command_queue import BATCH_COMMANDS_MAX
 from weft.ledger.core.hash_ring import RING_POINTS_MAX, Ring, RingNode
 from weft.ledger.core.replay import follow
 from weft.ledger.core.state import State, state_digest

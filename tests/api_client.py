@@ -11,11 +11,13 @@ from typing import Any
 import httpx
 
 from harness.fakes import SECRET, CountingRandom, FakeClock
-from weft.coordinator.app import Coordinator, Limits
+from weft.coordinator.app import Coordinator
+from weft.coordinator.limits import Limits
 from weft.ledger.journal import Journal, MemoryJournal, SqliteJournal
 from weft.model.ids import Incarnation
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.telemetry import Log
+from weft.testing.coordinators import make_coordinator
 
 
 class ApiClient:
@@ -158,7 +160,7 @@ async def running_coordinator(
 ) -> Any:
     """Run a coordinator with a fake clock, and return a client of it."""
     clock, log = FakeClock(), io.StringIO()
-    coordinator = Coordinator(
+    coordinator = make_coordinator(
         journal or MemoryJournal(),
         clock,
         CountingRandom(),

@@ -35,6 +35,7 @@ from weft.model.cache import CacheCounts
 from weft.model.errors import Disconnected, NoMemory, TimedOut, Unreachable
 from weft.model.ids import NodeId
 from weft.runtime.telemetry import Log
+from weft.testing.coordinators import make_coordinator
 
 MIB = 1 << 20
 # Every condition of these tests holds within milliseconds; exceeding this means a defect.
@@ -321,7 +322,7 @@ async def wait_for_value[T](read: Callable[[], Awaitable[T]], condition: Callabl
 
 async def found_coordinator(seed: int = 7, **settings: Any) -> Coordinator:
     """Start a coordinator with a journal in memory."""
-    coordinator = Coordinator(
+    coordinator = make_coordinator(
         MemoryJournal(),
         SystemClock(),
         SeededRandom(seed),

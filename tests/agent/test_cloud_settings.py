@@ -23,7 +23,7 @@ from weft.api.client.flow import Flow
 from weft.api.client.retry import perform
 from weft.api.engine_nodes import PoolNodeInfo, PoolNodeList
 from weft.config import read_coordinator_settings
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.dataplane import MachineMemory
 from weft.model.constants import DRAIN_MS_MAX
 from weft.model.errors import CloudProfileOff, Misconfigured, MissingToken

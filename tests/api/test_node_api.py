@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 
 pytestmark = pytest.mark.coordinator(home=False)
 

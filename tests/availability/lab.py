@@ -9,7 +9,8 @@ from typing import Any
 
 from harness.core import register_node
 from harness.fakes import SECRET
-from weft.coordinator.app import Coordinator, Limits
+from weft.coordinator.app import Coordinator
+from weft.coordinator.limits import Limits
 from weft.coordinator.writer.idempotency import CommandResult
 from weft.ledger.availability.layer import Commitment
 from weft.ledger.availability.layers import MemoryLayer
@@ -26,6 +27,7 @@ from weft.model.ids import Cause, ClusterId, Position, RequestId
 from weft.model.keyring import Keyring
 from weft.runtime.telemetry import Log, Metrics
 from weft.testing.clock import ProcessClock
+from weft.testing.coordinators import make_coordinator
 from weft.testing.loop import SimulatedLoop
 
 INTERVAL_MS = 1_000
@@ -96,7 +98,7 @@ class Lab:
     async def serve(self, policy: AvailabilityPolicy = POLICY, limits: Limits | None = None) -> Coordinator:
         """Start a coordinator on the journal, with the layers."""
         self.lives += 1
-        self.coordinator = Coordinator(
+        self.coordinator = make_coordinator(
             self.journal,
             self.clock,
             Chance((self._seed, self.lives)),

@@ -11,7 +11,7 @@ from harness.core import CoreHarness, register_node
 from tests.availability.lab import KEY, POLICY, Lab
 from tests.availability.stages import CelestiaStage, check_health, open_stage
 from tests.availability.test_log_assembly import rebuild
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.availability.blob_parts import (
     CELESTIA_BLOB_BYTES_MIN,
     PARTED_BYTES_MIN,

@@ -20,7 +20,7 @@ from tests.chaos.history import History, batches_of, by_position
 from tests.chaos.ledger_cluster import LedgerCluster
 from tests.chaos.workload import Workload
 from weft.config import read_coordinator_settings, read_layer_settings
-from weft.coordinator.writer.writer import REPLAY_BATCHES_MAX
+from weft.coordinator.writer.journal_backend import REPLAY_BATCHES_MAX
 from weft.ledger.availability.layers_from_settings import open_layers
 from weft.ledger.journal import open_shared_journal
 from weft.ledger.publisher_key import PublisherKey

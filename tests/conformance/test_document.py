@@ -30,9 +30,10 @@ from harness.fakes import SECRET, CountingRandom, FakeClock
 from tests.api_client import ApiClient, FakeLender
 from weft.api.openapi import describe
 from weft.api.routes import ROUTES, Route
-from weft.coordinator.app import Coordinator, Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.journal import MemoryJournal
 from weft.runtime.telemetry import Log
+from weft.testing.coordinators import make_coordinator
 
 SEED = 7
 # The number of valid and of invalid requests for each route. `make sim` runs the longer form.
@@ -82,7 +83,7 @@ class PopulatedCoordinator:
     def __init__(self) -> None:
         clock, log = LeapingClock(), io.StringIO()
         self.runner = asyncio.Runner()
-        self.coordinator = Coordinator(
+        self.coordinator = make_coordinator(
             MemoryJournal(),
             clock,
             CountingRandom(),

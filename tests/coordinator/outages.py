@@ -1,7 +1,7 @@
 """Shared by the tests of availability layers: roles, policies, short timeouts, and an outage."""
 
 from tests.availability.lab import POLICY, Lab, until
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.model.availability import AvailabilityPolicy, LayerStanding, Role
 
 P, S, E = Role.PRIMARY, Role.SECONDARY, Role.EMERGENCY

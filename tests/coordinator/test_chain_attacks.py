@@ -36,9 +36,9 @@ def cluster():
 
 def test_rotation_to_the_current_secret_locks_no_member_out(cluster):
     """Every member has confirmed this secret, but would exit because its serial number is below the log's."""
-    writer = cluster.host.coordinator.writer
-    assert cluster.loop.run_until(lambda: all(one.secret_id for one in writer.marks.members), 30)
-    key = SigningKey(member_key(writer.member).secret[:SEED_BYTES], Domain.MACHINE)
+    backend = cluster.host.coordinator.backend
+    assert cluster.loop.run_until(lambda: all(one.secret_id for one in backend.marks.members), 30)
+    key = SigningKey(member_key(backend.member).secret[:SEED_BYTES], Domain.MACHINE)
     recipients = tuple(Recipient(node_id=None, key=member.key) for member in cluster.chain.chain.members)
     begun = Rotation(serial=7, secret_id=secret_id(SECRET), recipients=recipients, mac="")
 

@@ -32,20 +32,20 @@ def submitted(fuzzer, state):
 
 def commit_as_writer(cluster, program, commands):
     host = cluster.host
-    writer = host.coordinator.writer
-    assert cluster.loop.run_until(lambda: not writer.is_waiting, 30)
-    number = writer.marks.members[writer.member].number + 1
+    backend = host.coordinator.backend
+    assert cluster.loop.run_until(lambda: not backend.is_waiting, 30)
+    number = backend.marks.members[backend.member].number + 1
     request = Request(
         chain=cluster.chain.chain.chain_id,
-        member=writer.member,
+        member=backend.member,
         number=number,
-        reign=writer.marks.reign,
+        reign=backend.marks.reign,
         process="fuzzer",
-        secret_id=writer.marks.members[writer.member].secret_id,
+        secret_id=backend.marks.members[backend.member].secret_id,
         commands=commands,
     )
-    assert cluster.do(program, writer._ports.engine.broadcast(sign_request(request, member_key(writer.member))))
-    numbers = lambda: [one.coordinator.writer.marks.members[writer.member].number for one in cluster.hosts]  # noqa: E731
+    assert cluster.do(program, backend._ports.engine.broadcast(sign_request(request, member_key(backend.member))))
+    numbers = lambda: [one.coordinator.backend.marks.members[backend.member].number for one in cluster.hosts]  # noqa: E731
     assert cluster.loop.run_until(lambda: min(numbers()) >= number, 30), [one.errors for one in cluster.hosts]
 
 

@@ -6,7 +6,7 @@ from typing import Any
 from harness.fakes import CountingRandom
 from tests.api_client import FakeLender, node_body, running_coordinator
 from tests.coordinator.test_watch import watching
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.availability.layers import MemoryLayer
 from weft.ledger.journal import MemoryJournal
 from weft.model.availability import Role

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator, tcp_endpoint
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.coordinator.writer.writer import internal_cause
 from weft.ledger.core.node import existing_node
 from weft.ledger.journal import SqliteJournal

@@ -8,6 +8,7 @@ import pytest
 
 from harness.core import register_node
 from harness.fakes import CountingRandom, FakeClock
+from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.leader_election import LeaderElection
 from weft.coordinator.writer.writer import Writer, internal_cause
 from weft.ledger.journal import MemoryJournal
@@ -50,10 +51,11 @@ class Candidate:
     def __init__(self, name: str, journal: MemoryJournal) -> None:
         self.clock, metrics = FakeClock(), Metrics()
         log = Log(io.StringIO(), self.clock.now_ms)
-        self.writer = Writer(journal, self.clock, CountingRandom(), frozenset, log, metrics)
+        self.writer = Writer(log, metrics)
+        self.backend = JournalBackend(self.writer, journal, self.clock, CountingRandom(), log)
         self.begun = self.followed = 0
         self.election = LeaderElection(
-            self.writer,
+            self.backend,
             journal,
             self.clock,
             log,
@@ -84,7 +86,7 @@ class Candidate:
         """Decide and commit one command."""
         waiting = asyncio.ensure_future(self.writer.submit(FoundCluster(name="c", nodes=()), internal_cause("test")))
         await asyncio.sleep(0)
-        running = asyncio.ensure_future(self.writer.run())
+        running = asyncio.ensure_future(self.backend.run())
         try:
             await asyncio.wait_for(waiting, 5)
         finally:
@@ -220,8 +222,8 @@ async def test_deposed_leader_steps_down_on_newer_pulse(journal: MemoryJournal) 
     await second.step(LEASE_MS)
     await second.step()
     await first.step()
-    assert first.writer._doubted
-    running = asyncio.ensure_future(first.writer.run())
+    assert first.backend._doubted
+    running = asyncio.ensure_future(first.backend.run())
     for _ in range(5):
         await asyncio.wait({running}, timeout=0.001)
     running.cancel()
@@ -234,9 +236,9 @@ async def test_only_election_reads_log_of_follower(journal: MemoryJournal) -> No
     first, second = await leader_and_follower(journal)
     await first.write()
     # The doubt of a writer may only be noticed after it has stepped down.
-    second.writer.doubt()
-    running = asyncio.ensure_future(second.writer.run())
-    while second.writer._doubted:
+    second.backend.doubt()
+    running = asyncio.ensure_future(second.backend.run())
+    while second.backend._doubted:
         await asyncio.wait({running}, timeout=0)
     running.cancel()
     assert second.writer.state.marks.position == 1

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.api_client import ApiClient, FakeLender, running_coordinator
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.journal import SqliteJournal
 
 pytestmark = pytest.mark.coordinator(home=False)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.api_client import ApiClient, FakeLender, node_body, run_with_coordinator, tcp_endpoint
 from weft.api.placement import WEIGHT_MAX
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.core.silent_nodes import NODE_LOST_MS
 from weft.model.constants import COUNT_MAX
 

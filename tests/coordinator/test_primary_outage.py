@@ -12,7 +12,7 @@ from harness.core import append_all
 from tests.availability.lab import INTERVAL_MS, KEY, POLICY, Lab, until
 from tests.coordinator.outages import E, P, S, outage
 from tests.coordinator.test_catching_up import read_log
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.availability.log_assembly import Target, rebuild_from_layers
 from weft.ledger.core.state import state_digest
 from weft.model.availability import LayerStanding, ReconcilePolicy

@@ -10,7 +10,7 @@ import pytest
 
 from harness.fakes import KEYRING, SECRET, CountingRandom, FakeClock
 from tests.api_client import ApiClient, node_body, running_coordinator
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.coordinator.recovery.rebuild import restore_from_journal
 from weft.ledger.availability.layers import MemoryLayer
 from weft.ledger.core.snapshot import describe

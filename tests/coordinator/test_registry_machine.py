@@ -10,11 +10,12 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from harness.fakes import SECRET, CountingRandom, FakeClock
-from weft.coordinator.app import Coordinator, Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.core.replay import follow
 from weft.ledger.core.state import State, state_digest
 from weft.ledger.journal import MemoryJournal
 from weft.runtime.telemetry import Log
+from weft.testing.coordinators import make_coordinator
 
 NAMES = st.sampled_from(["a", "b", "c", "d"])
 POOLS = st.lists(st.sampled_from(["p", "q"]), unique=True)
@@ -40,7 +41,7 @@ class Registry(RuleBasedStateMachine):
         self.clock = FakeClock()
         self.journal = MemoryJournal()
         self.model: dict[str, ModelNode] = {}
-        self.coordinator = Coordinator(
+        self.coordinator = make_coordinator(
             self.journal,
             self.clock,
             CountingRandom(),

@@ -9,6 +9,7 @@ import pytest
 from harness.core import register_node
 from tests.availability.lab import CLUSTER, KEY, POLICY, Chance, Lab, list_as_earlier_version, until
 from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
+from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.writer import Writer
 from weft.ledger.availability.layer import commit_to
 from weft.ledger.availability.layers import MemoryLayer
@@ -150,15 +151,14 @@ async def test_deposed_writer_ships_only_after_new_term(lab: Lab, count: int) ->
     layer, shipped = lab.availability.layers[P], lab.positions(P)
     before = layer.counts.post_count
     log = Log(lab.log, lab.clock.now_ms)
-    other = Writer(
-        lab.journal, lab.clock, Chance("other"), frozenset, log, Metrics(), seal=lab.coordinator._journal.seal
-    )
+    seal = lab.coordinator._journal.seal
+    other = JournalBackend(Writer(log, Metrics()), lab.journal, lab.clock, Chance("other"), log, seal=seal)
     await other.open("other")
     running = asyncio.ensure_future(other.run())
     for number in range(count):
-        await other.submit(register_node(f"other-{number}"), Cause(RequestId(f"other-{number}"), named=True))
+        await other.writer.submit(register_node(f"other-{number}"), Cause(RequestId(f"other-{number}"), named=True))
     running.cancel()
-    writer.doubt()
+    lab.coordinator.backend.doubt()
     await asyncio.sleep(60)
     assert not writer.is_leader
     tail = await lab.journal.tail()
@@ -166,7 +166,7 @@ async def test_deposed_writer_ships_only_after_new_term(lab: Lab, count: int) ->
     shipped_by_other = await lab.journal.read(Position(len(shipped)), count - 1)
     for sealed in shipped_by_other:
         await lab.primary.put(wrapped(sealed))
-    assert await writer.begin_term("again")
+    assert await lab.coordinator.backend.begin_term("again")
     lab.coordinator._on_begun()
     await lab.register(2)
     tail = await lab.journal.tail()

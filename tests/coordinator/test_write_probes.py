@@ -14,7 +14,7 @@ from harness.journal_servers import NatsCluster, NatsServer, PostgresServer
 from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.journal.test_authentication import next_batch
 from tests.journal.test_postgres import execute
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.journal import Journal, SqliteJournal, open_shared_journal
 from weft.model.batch import seal
 from weft.model.ids import Position

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.api_client import ApiClient, node_body, running_coordinator
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.coordinator.writer.writer import internal_cause
 from weft.ledger.journal import Journal, MemoryJournal, SqliteJournal
 from weft.model.batch import Batch, Entry, SealedBatch

@@ -35,6 +35,7 @@ from weft.model.ids import NodeId
 from weft.model.keyring import Keyring
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.telemetry import Log
+from weft.testing.coordinators import make_coordinator
 from weft.testing.journal_server import JournalServer, SharedDiskJournal
 from weft.testing.lender_machine import SimulatedMachine
 from weft.testing.loop import SimulatedLoop
@@ -177,7 +178,7 @@ class AdministeredMachine(SimulatedMachine):
         """As `weft.coordinator.__main__`."""
         journal, keyring, key = SharedDiskJournal(self._server, process), self.keyring, read_machine_key(self.directory)
         log, keys = Log(io.StringIO(), self.clock.now_ms), ClusterKeys(keyring)
-        coordinator = Coordinator(
+        coordinator = make_coordinator(
             journal,
             self.clock,
             process,

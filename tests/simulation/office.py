@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from tests.simulation.borrower import Borrower
 from tests.simulation.observer import ObservedCluster
 from tests.simulation.region_use import Contents
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.core.state import State
 from weft.model.ids import NodeId
 from weft.testing.cluster import questions

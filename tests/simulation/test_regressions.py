@@ -13,8 +13,8 @@ from weft.api.client.endpoint_list import Directory
 from weft.api.endpoints import EndpointList
 from weft.api.regions import FaultsBody
 from weft.client.regions.region_layout import first_settled_generation
-from weft.coordinator.app import Limits
 from weft.coordinator.handlers.attachments import AttachmentHandlers
+from weft.coordinator.limits import Limits
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.writer.idempotency import spell_cause
 from weft.ledger.journal import MemoryJournal

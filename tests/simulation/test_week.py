@@ -18,7 +18,8 @@ from harness.core import register_node
 from harness.fakes import SECRET
 from tests.availability.lab import Chance
 from weft.config import read_coordinator_settings
-from weft.coordinator.app import Coordinator, Limits
+from weft.coordinator.app import Coordinator
+from weft.coordinator.limits import Limits
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
 from weft.ledger.journal import SqliteJournal
@@ -30,6 +31,7 @@ from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.durable_sqlite import opening
 from weft.runtime.telemetry import Log
 from weft.testing.clock import ProcessClock
+from weft.testing.coordinators import make_coordinator
 from weft.testing.loop import SimulatedLoop
 from weft.testing.pruning import PruningLayer
 
@@ -65,7 +67,7 @@ class Week:
         settings = read_coordinator_settings({"WEFT_SECRET": SECRET.decode()}, data_dir=str(self.disk))
         log, snapshots = Log(self.log, self.clock.now_ms), SnapshotFolder(self.disk / "snapshots", KEY)
         await recover_log(settings, None, list(self.layers.values()), snapshots, KEY, self.clock, log)
-        self.coordinator = Coordinator(
+        self.coordinator = make_coordinator(
             SqliteJournal(self.disk),
             self.clock,
             Chance((self.loop, self.lives)),

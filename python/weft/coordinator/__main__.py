@@ -16,11 +16,13 @@ import time
 from collections.abc import Coroutine, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import urlsplit
 
 if __name__ == "__main__":
     gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
+
+import dataclasses
 
 import uvloop
 from msgspec.structs import replace
@@ -47,7 +49,6 @@ from weft.coordinator.app import Coordinator
 from weft.coordinator.chain.directory import adopt_chain, open_member
 from weft.coordinator.chain.founding import found_chain
 from weft.coordinator.chain.membership import Membership, find_membership
-from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import FOLDER, FileVault, MemoryVault
@@ -57,6 +58,7 @@ from weft.coordinator.journal_wait import await_journal
 from weft.coordinator.keyring_task import KeyringTask
 from weft.coordinator.limits import Limits, limits_of
 from weft.coordinator.listener_keys import follow_keys
+from weft.coordinator.options import LogStorage, Options
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
@@ -67,7 +69,7 @@ from weft.ledger.availability.layer import Layer
 from weft.ledger.availability.layers import MemoryLayer
 from weft.ledger.availability.layers_from_settings import check_layers, open_layers
 from weft.ledger.core.engine_choice import Strategy
-from weft.ledger.journal import Journal, SharedJournal, open_journal, open_shared_journal
+from weft.ledger.journal import open_journal, open_shared_journal
 from weft.ledger.journal.acknowledged import AcknowledgedTail
 from weft.ledger.journal.lock import ProcessLock
 from weft.ledger.journal.snapshot_store import SnapshotFolder
@@ -180,7 +182,7 @@ async def _serve(
         opened = await _open_log(settings, layers, keys.publisher, clock, log)
     else:
         ports = await open_member(membership.chain, membership.own, settings.data_dir, keys, os.environ, log)
-        opened = _OpenedLog(ports.cached.journal, None, None, ports)
+        opened = LogStorage(journal=ports.cached.journal, chain=ports, snapshots=ports.cache.snapshots)
     machine_key = _machine_key(settings, log)
     if isinstance(configured.primary, CelestiaSettings) and configured.primary.namespace is None:
         log.info(
@@ -240,18 +242,9 @@ def _check_core(log: Log) -> None:
     log.info("the Rust core is not built, so HTTPS and signed receipts are unavailable; `make build` builds it")
 
 
-class _OpenedLog(NamedTuple):
-    """The journal. `shared` is the same one if other coordinators use it too, and `acknowledged` notes its tail."""
-
-    journal: Journal
-    shared: SharedJournal | None
-    acknowledged: AcknowledgedTail | None
-    chain: ChainPorts | None = None
-
-
 async def _open_log(
     settings: CoordinatorSettings, layers: Mapping[Role, Layer], key: SigningKey, clock: SystemClock, log: Log
-) -> _OpenedLog:
+) -> LogStorage:
     """Open the journal, after restoring what it lacks from the layers."""
     place = settings.journal
     shared = await open_shared_journal(place) if place.is_shared else None
@@ -266,13 +259,14 @@ async def _open_log(
         if shared is not None:
             await shared.close()
         raise
-    return _OpenedLog(shared or await open_journal(place, settings.data_dir), shared, acknowledged)
+    journal = shared or await open_journal(place, settings.data_dir)
+    return LogStorage(journal=journal, shared=shared, acknowledged=acknowledged, snapshots=_snapshots(settings, key))
 
 
 def _assemble(
     settings: CoordinatorSettings,
     limits: Limits,
-    opened: _OpenedLog,
+    opened: LogStorage,
     layers: Mapping[Role, Layer],
     keys: ClusterKeys,
     machine_key: SigningKey | None,
@@ -283,13 +277,7 @@ def _assemble(
     profile, policy = settings.profile, read_availability_policy(os.environ)
     if opened.chain is not None:
         policy = replace(policy, acknowledgement=Acknowledgement.COMMITTED)
-    return Coordinator(
-        opened.journal,
-        clock,
-        SystemRandom(),
-        log,
-        stopwatch=time.perf_counter,
-        secret=keys,
+    options = Options(
         machine_key=None if machine_key is None else machine_key.public.hex(),
         name=f"{socket.gethostname()}:{os.getpid()}",
         tokens=settings.tokens,
@@ -300,17 +288,15 @@ def _assemble(
         strategy=Strategy(profile.placement_strategy),
         admission=Admission(profile.admission_capacity, Policy(profile.admission_policy)),
         limits=limits,
-        shared=opened.shared,
         address=settings.advertise or _default_url(settings.host, port),
-        snapshots=_snapshots(settings, keys.publisher) if opened.chain is None else opened.chain.cache.snapshots,
-        layers=layers,
         availability=policy,
-        # Cursors on disk would outlive a journal in memory.
-        directory=None if settings.journal.kind is JournalKind.MEMORY else settings.data_dir,
-        committee=_committee(settings),
         host_names=own_names(settings.host, urlsplit(settings.advertise or "").hostname),
-        acknowledged=opened.acknowledged,
-        chain=opened.chain,
+    )
+    # Cursors on disk would outlive a journal in memory.
+    directory = None if settings.journal.kind is JournalKind.MEMORY else settings.data_dir
+    storage = dataclasses.replace(opened, layers=layers, directory=directory)
+    return Coordinator(
+        storage, options, keys, clock, SystemRandom(), log, committee=_committee(settings), stopwatch=time.perf_counter
     )
 
 

@@ -4,18 +4,17 @@ The clock, the random source, the journal and the network are chosen by `__main_
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
-from pathlib import Path
 from typing import cast
 
 from weft import __version__
 from weft.api.routes import ROUTES
 from weft.api.server import CrossOriginGuard, Gate, Handler, Service, build_app
 from weft.api.server.asgi import ASGIApp
+from weft.coordinator.chain.backend import ChainBackend, ChainPorts
 from weft.coordinator.chain.member import Member
 from weft.coordinator.chain.requests import spell_secret
-from weft.coordinator.chain.writer import ChainPorts, ChainWriter
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
 from weft.coordinator.handlers.arrays import ArrayHandlers
@@ -41,7 +40,6 @@ from weft.coordinator.handlers.regions import RegionHandlers
 from weft.coordinator.handlers.secret import SecretHandlers
 from weft.coordinator.handlers.state import StateHandlers
 from weft.coordinator.handlers.trouble_metrics import TroubleMetrics
-from weft.coordinator.limits import Limits as Limits
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.cluster_totals import Totals
 from weft.coordinator.liveness.departure_watch import DepartureWatch
@@ -59,6 +57,7 @@ from weft.coordinator.liveness.replay_guard import ReplayGuard
 from weft.coordinator.liveness.stall_detector import PULSE_MS_MAX, StallDetector
 from weft.coordinator.liveness.sweep import Sweep
 from weft.coordinator.machines import Machines
+from weft.coordinator.options import LogStorage, Options
 from weft.coordinator.repair.extent_moves import Moves
 from weft.coordinator.repair.extent_replicas import Extents
 from weft.coordinator.repair.object_repair import ObjectRepair
@@ -69,29 +68,25 @@ from weft.coordinator.scheduling.session_slots import Jobs
 from weft.coordinator.scheduling.waiting_jobs import Admission, AdmissionQueue
 from weft.coordinator.write_watch import WatchedJournal, write_trouble
 from weft.coordinator.writer.changes import Changes
+from weft.coordinator.writer.command_queue import CommandQueue
 from weft.coordinator.writer.follower_requests import answer_from_state
+from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.leader_election import LeaderElection
 from weft.coordinator.writer.snapshots import Snapshots
 from weft.coordinator.writer.writer import Writer
-from weft.ledger.availability.layer import Layer
 from weft.ledger.availability.service import LogAvailability
 from weft.ledger.core.engine_choice import Strategy
 from weft.ledger.core.silent_nodes import NodeTimeouts
-from weft.ledger.journal import Journal, SharedJournal
-from weft.ledger.journal.acknowledged import AcknowledgedTail
+from weft.ledger.journal import Journal
 from weft.ledger.journal.authentication import AuthenticatedJournal
 from weft.ledger.journal.snapshot_store import SnapshotFolder
-from weft.model.availability import AvailabilityPolicy, Role
 from weft.model.errors import Failed
 from weft.model.grant import http_token
-from weft.model.keyring import Keyring, secret_id, serial_of
+from weft.model.keyring import secret_id, serial_of
 from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Clock, Random
 from weft.runtime.restarting import Work, start_background
 from weft.runtime.telemetry import Log, Metrics
-
-CLUSTER_NAME = "weft"
-"""The cluster's name when its first node registers through an API that has no clusters."""
 
 _LEFT_OUT_S = 1.0
 """Shorter than the last phases of a rotation, so that no coordinator with the old secret outlasts it."""
@@ -104,70 +99,58 @@ class Coordinator:
 
     def __init__(
         self,
-        journal: Journal,
+        storage: LogStorage,
+        options: Options,
+        keys: ClusterKeys,
         clock: Clock,
         random: Random,
         log: Log,
         *,
-        secret: bytes | ClusterKeys,
-        name: str,
-        tokens: tuple[str, ...] = (),
-        trusts_own_user: bool = False,
-        home: bool = True,
-        cluster_name: str = CLUSTER_NAME,
-        loopback_exempt: bool = False,
-        strategy: Strategy = Strategy.ROUND_ROBIN,
-        admission: Admission = Admission(),  # noqa: B008 — frozen, so sharing it is harmless.
-        limits: Limits = Limits(),  # noqa: B008 — frozen, so sharing it is harmless.
-        shared: SharedJournal | None = None,
-        address: str = "",
-        snapshots: SnapshotFolder | None = None,
-        layers: Mapping[Role, Layer] | None = None,
-        availability: AvailabilityPolicy = AvailabilityPolicy(),  # noqa: B008 — the same.
-        directory: Path | None = None,
-        stopwatch: Callable[[], float] | None = None,
         committee: CommitteePorts | None = None,
-        host_names: Collection[str] | None = None,
-        acknowledged: AcknowledgedTail | None = None,
-        machine_key: str | None = None,
-        chain: ChainPorts | None = None,
+        stopwatch: Callable[[], float] | None = None,
     ) -> None:
-        """`shared` is the same journal if other coordinators use it too, and `address` is where they reach this one.
-
-        Without `committee`, this coordinator signs no receipts. Requests without a token must name it by its address,
-        localhost or one of `host_names`; without these, every name will do.
-
-        `acknowledged` notes how far a shared journal has the log, before anybody is answered. The holder of
-        `machine_key` may rotate the secret once this coordinator has been the writer.
-        With `chain`, this is a member of it, and `journal` is that of its cache.
+        """Without `committee`, this coordinator signs no receipts.
 
         `stopwatch` returns seconds with a finer resolution than the clock. Without it, durations below 1 ms count as 0.
         """
-        self.keys = secret if isinstance(secret, ClusterKeys) else ClusterKeys(Keyring((secret,)))
-        self._journal = AuthenticatedJournal(journal, lambda: self.keys.keyring, is_shared=shared is not None)
+        self.keys = keys
+        self._storage, self._options, self._limits = storage, options, options.limits
         self._clock, self._random, self._log = clock, random, log
-        self._name, self._limits, self._chain = name, limits, chain
+        self._journal = AuthenticatedJournal(
+            storage.journal, lambda: keys.keyring, is_shared=storage.shared is not None
+        )
+        self._watched = WatchedJournal(self._journal, clock, log)
         self._ids = RequestIds(random.draw(16))
-        self.gate = Gate(tokens, trusts_own_user=trusts_own_user, loopback_exempt=loopback_exempt)
+        self.gate = Gate(
+            options.tokens, trusts_own_user=options.trusts_own_user, loopback_exempt=options.loopback_exempt
+        )
         self.metrics = Metrics()
         self._changes = Changes(clock)
         # Each piece uses those before it.
-        self._keep_reports(admission)
-        self._write_log(acknowledged, machine_key)
-        self.coordinators = CoordinatorHandlers(self.writer, clock, address)
+        self._keep_reports(options.admission)
+        self.writer = Writer(
+            log, self.metrics, CommandQueue(self.metrics, self._limits.queue_max, self._limits.append_ms_max)
+        )
+        self.backend: JournalBackend | ChainBackend
+        self._election: LeaderElection | Member | None
+        self.member: Member | None = None
+        if storage.chain is None:
+            self.backend, self._election = self._use_journal()
+        else:
+            self.backend, self.member = self._join_chain(storage.chain)
+            self._election = self.member
+        self.coordinators = CoordinatorHandlers(self.writer, clock, options.address)
         self._follow_nodes()
         peers = () if committee is None else tuple(map(redact, committee.peers))
-        self._machines = Machines(self.writer, self._beats, self.coordinators, clock, machine_key)
+        self._machines = Machines(self.writer, self._beats, self.coordinators, clock, options.machine_key)
         self.rotation = SecretHandlers(self.writer, self._machines, self.coordinators, clock, peers)
-        self._receipts = self._sign_receipts(committee, address)
-        self._acknowledgement = availability.acknowledgement
-        self.availability = self._copy_log(layers, availability, directory, shared)
-        self._register_nodes(cluster_name)
+        self._receipts = self._sign_receipts(committee, options.address)
+        self.availability = self._copy_log()
+        self._register_nodes(options.cluster_name)
         self._keep_copies()
-        self._place_jobs(strategy, home, stopwatch)
-        self._take_snapshots(snapshots, journal, trims=shared is None)
-        self.app: ASGIApp = build_app(self._service(home, host_names))
-        self._election = self._share_journal(shared, address)
+        self._place_jobs(options.strategy, options.home, stopwatch)
+        self._take_snapshots(storage.snapshots, storage.journal, trims=storage.shared is None)
+        self.app: ASGIApp = build_app(self._service(options.home, options.host_names))
         self._became_leader = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -186,51 +169,56 @@ class Coordinator:
         self._admission = AdmissionQueue(admission)
         self._observations.on_pools(lambda node_id, _: self._admission.offer(node_id))
 
-    def _write_log(self, acknowledged: AcknowledgedTail | None, machine_key: str | None) -> None:
-        self._watched = WatchedJournal(self._journal, self._clock, self._log)
-        self._acknowledged = acknowledged
-        self.member: Member | None = None
-        if self._chain is not None:
-            self._join_chain(self._chain)
-            return
-        self.writer = Writer(
+    def _use_journal(self) -> tuple[JournalBackend, LeaderElection | None]:
+        """The writer's backend, and the election of the writer if the journal is shared."""
+        backend = JournalBackend(
+            self.writer,
             cast("Journal", self._watched),
             self._clock,
             self._random,
-            lambda: self._beats.silent(),
             self._log,
-            self.metrics,
-            queue_max=self._limits.queue_max,
-            append_ms_max=self._limits.append_ms_max,
-            key=machine_key,
+            silent=lambda: self._beats.silent(),
+            key=self._options.machine_key,
             check_term=self.keys.check,
             seal=self._journal.seal,
         )
-        if acknowledged is not None:
+        if (acknowledged := self._storage.acknowledged) is not None:
             self.writer.listen(lambda draft, _: acknowledged.record(draft.position, draft.log_digest))
+        if self._storage.shared is None:
+            return backend, None
+        return backend, LeaderElection(
+            backend,
+            self._storage.shared,
+            self._clock,
+            self._log,
+            self.metrics,
+            name=self._options.name,
+            address=self._options.address,
+            on_begun=self._on_begun,
+            on_followed=self._on_followed,
+            lease_ms=self._limits.term_lease_ms,
+        )
 
-    def _join_chain(self, ports: ChainPorts) -> None:
-        self.writer = writer = ChainWriter(
+    def _join_chain(self, ports: ChainPorts) -> tuple[ChainBackend, Member]:
+        """The same for a member of a chain."""
+        backend = ChainBackend(
+            self.writer,
             ports,
             self._clock,
             self._random,
-            lambda: self._beats.silent(),
-            self._log,
-            self.metrics,
-            name=self._name,
+            silent=lambda: self._beats.silent(),
+            name=self._options.name,
             secret_id=lambda: spell_secret(serial_of(self.keys.keyring.newest), secret_id(self.keys.keyring.newest)),
-            queue_max=self._limits.queue_max,
-            append_ms_max=self._limits.append_ms_max,
         )
-        self.member = Member(
+        return backend, Member(
             ports,
-            writer,
+            backend,
             self._clock,
             self._log,
             self.metrics,
             token=lambda: http_token(self.keys.keyring.current),
             on_begun=self._on_begun,
-            on_followed=lambda: self._beats.discount(_FOLLOWER_GRACE_MS),
+            on_followed=self._on_followed,
             lease_ms=self._limits.term_lease_ms,
         )
 
@@ -261,28 +249,22 @@ class Coordinator:
             address=address,
         )
 
-    def _copy_log(
-        self,
-        layers: Mapping[Role, Layer] | None,
-        policy: AvailabilityPolicy,
-        directory: Path | None,
-        shared: SharedJournal | None,
-    ) -> LogAvailability | None:
+    def _copy_log(self) -> LogAvailability | None:
         """What keeps copies of the log in the availability layers, if there are any."""
-        if not layers:
+        if not self._storage.layers:
             return None
         return LogAvailability(
-            layers,
-            directory,
+            self._storage.layers,
+            self._storage.directory,
             self._journal,
             self.keys.publisher,
-            policy,
+            self._options.availability,
             self._clock,
             self._log,
             self.metrics,
-            shared=shared,
+            shared=self._storage.shared,
             available_ms_max=self._limits.available_ms_max,
-            guards_forks=self._chain is None,
+            guards_forks=self.member is None,
         )
 
     def _register_nodes(self, cluster_name: str) -> None:
@@ -370,7 +352,7 @@ class Coordinator:
         return Service(
             routes=ROUTES,
             handlers=answer_from_state(
-                self.rotation.borrowers.watch(operations), self.writer, in_chain=self._chain is not None
+                self.rotation.borrowers.watch(operations), self.writer, in_chain=self.member is not None
             ),
             gate=self.gate,
             position=lambda: self.writer.state.marks.position,
@@ -384,26 +366,9 @@ class Coordinator:
             cross_origin=CrossOriginGuard(host_names),
         )
 
-    def _share_journal(self, shared: SharedJournal | None, address: str) -> LeaderElection | Member | None:
-        """What decides which coordinator writes, if there are several."""
-        if shared is None:
-            return self.member
-        return LeaderElection(
-            self.writer,
-            shared,
-            self._clock,
-            self._log,
-            self.metrics,
-            name=self._name,
-            address=address,
-            on_begun=self._on_begun,
-            on_followed=lambda: self._beats.discount(_FOLLOWER_GRACE_MS),
-            lease_ms=self._limits.term_lease_ms,
-        )
-
     async def start(self) -> None:
         """Replay the log, then begin a term as the writer, or follow the current writer. Raises `JournalFailed`."""
-        if self._chain is None:  # A member's cache is loaded already, and may lack what it has shipped.
+        if self.member is None:  # A member's cache is loaded already, and may lack what it has shipped.
             await self.snapshots.begin()
             self._journal.start_from(self.writer.state)
             if self.availability is not None:
@@ -411,7 +376,8 @@ class Coordinator:
         if self._election is not None:
             await self._election.start()
         else:
-            await self.writer.open(self._name)
+            assert isinstance(self.backend, JournalBackend), "a chain elects its writer"
+            await self.backend.open(self._options.name)
         state = self.writer.state
         self.keys.check(state)
         self.keys.follow(state)
@@ -429,7 +395,7 @@ class Coordinator:
         self._listen()
         # The writer and the election change the state. After an unexpected exception it may differ from the log, so
         # they are not restarted: the process exits, and the next one replays the log.
-        self._tasks = [asyncio.create_task(self.writer.run(), name="writer")]
+        self._tasks = [asyncio.create_task(self.backend.run(), name="writer")]
         self._keep_running("sweep", self._run_sweeps)
         self._keep_running("stall_detector", self.stall_detector.run)
         self._keep_running("history", self._overview.history.run)
@@ -445,7 +411,7 @@ class Coordinator:
                 self._tasks.append(asyncio.create_task(_finish_shipping(shipping), name="shipping"))
             else:
                 self._tasks.append(asyncio.create_task(self._ship_once_leader(self.availability), name="shipping"))
-        self._log.info("log followed", position=state.marks.position, nodes=len(state.nodes), writer=self._name)
+        self._log.info("log followed", position=state.marks.position, nodes=len(state.nodes), writer=self._options.name)
 
     def _keep_running(self, name: str, work: Work) -> None:
         self._tasks.append(start_background(name, work, self._log.error))
@@ -490,7 +456,7 @@ class Coordinator:
     async def stop(self) -> None:
         """Answer the commands that wait for the writer, then close the journal."""
         self.drain()
-        self.writer.close()
+        self.backend.close()
         self._watched.end_checks()
         if self._tasks:
             _, *others = self._tasks
@@ -507,8 +473,8 @@ class Coordinator:
             await self._election.leave()
         await self.snapshots.end()
         await self._journal.close()
-        if self._acknowledged is not None:
-            self._acknowledged.close()
+        if self._storage.acknowledged is not None:
+            self._storage.acknowledged.close()
 
     async def failed(self) -> None:
         """Wait until one of the background tasks ends, and raise: the process must not run without it."""
@@ -539,6 +505,9 @@ class Coordinator:
         if self.member is not None:
             return self.member.find_trouble()
         return write_trouble(self.writer, self._watched, self.availability)
+
+    def _on_followed(self) -> None:
+        self._beats.discount(_FOLLOWER_GRACE_MS)
 
     def _on_begun(self) -> None:
         """This coordinator is the writer from now on. It has received no heartbeat yet, so it restarts all timeouts."""
@@ -580,7 +549,7 @@ class Coordinator:
             if not self.writer.is_leader:
                 if self._election is None:
                     # This journal is not shared, so a coordinator that may no longer write it has nothing left to do.
-                    self.writer.close()
+                    self.backend.close()
                 continue
             at_nodes = woken_ms - checked_ms >= self._limits.stale_check_ms
             checked_ms = woken_ms if at_nodes else checked_ms
@@ -611,7 +580,7 @@ class Coordinator:
             writer,
             self.availability,
             self._clock,
-            self._acknowledgement,
+            self._options.availability.acknowledgement,
             __version__,
             self._sees_writer,
             receipts.certify,

@@ -6,9 +6,9 @@ from weft.api.regions import ATTACH_MS_MAX
 from weft.config import CoordinatorSettings
 from weft.coordinator.liveness.leases import LEASE_MS
 from weft.coordinator.liveness.sweep import STALE_CHECK_MS, SWEEP_MS
+from weft.coordinator.writer.command_queue import QUEUE_COMMANDS_MAX
 from weft.coordinator.writer.leader_election import TERM_LEASE_MS
 from weft.coordinator.writer.snapshots import JOURNAL_KEPT_BATCHES, SNAPSHOT_EVENTS
-from weft.coordinator.writer.writer import QUEUE_COMMANDS_MAX
 from weft.ledger.availability.shipping import AVAILABLE_MS_MAX
 from weft.ledger.core.silent_nodes import NODE_LOST_MS, NODE_PURGE_MS, NODE_SILENT_MS
 from weft.model.constants import REQUEST_MS_MAX

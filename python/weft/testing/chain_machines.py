@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
+from weft.coordinator.chain.backend import ChainPorts
 from weft.coordinator.chain.blocks import Head
 from weft.coordinator.chain.cache import ChainCache
-from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.writer.deciding import PUBLISHER
 from weft.ledger.core.replay import follow
 from weft.ledger.core.snapshot import describe, snapshot_bytes

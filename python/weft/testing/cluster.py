@@ -21,7 +21,7 @@ from weft.api.client.coordinator_api import PATIENCE_S
 from weft.api.client.coordinator_api import CoordinatorApi as Questions
 from weft.api.client.flow import Flow, now, run_async
 from weft.api.client.retry import perform
-from weft.coordinator.app import Limits
+from weft.coordinator.limits import Limits
 from weft.ledger.journal.batch_verification import StoredBatch
 from weft.model.node import NodeStatus
 from weft.model.object import ObjectHash

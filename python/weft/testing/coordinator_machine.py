@@ -12,10 +12,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from weft.coordinator.app import Coordinator, Limits
-from weft.coordinator.chain.writer import ChainPorts
+from weft.coordinator.app import Coordinator
+from weft.coordinator.chain.backend import ChainPorts
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import MemoryVault
+from weft.coordinator.limits import Limits
 from weft.ledger.availability.archive import Archive
 from weft.ledger.core.state import State
 from weft.ledger.journal import Journal, MemoryJournal
@@ -25,6 +26,7 @@ from weft.model.errors import WeftError
 from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.telemetry import Log
 from weft.testing.clock import ProcessClock
+from weft.testing.coordinators import make_coordinator
 from weft.testing.disk import Disk, DiskJournal, SimulatedJournal
 from weft.testing.journal_server import JournalServer, SharedDiskJournal
 from weft.testing.layers import POLICY, Places
@@ -200,7 +202,7 @@ class Host:
         if self.peers:
             http = SimulatedAnyHttp(self._network, process)
             more["committee"] = CommitteePorts([f"http://{peer}" for peer in self.peers], http, self.vault)
-        return Coordinator(
+        return make_coordinator(
             journal,
             self.clock,
             process,

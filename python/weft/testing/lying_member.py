@@ -102,18 +102,18 @@ class _Liar:
 
     def _forge(self) -> bytes:
         """A request in the next member's name, signed with this member's key."""
-        writer, chain = self._honest._writer, self._honest._chain
-        victim = (writer.member + 1) % len(chain.members)
+        backend, chain = self._honest._backend, self._honest._chain
+        victim = (backend.member + 1) % len(chain.members)
         command = RegisterObject(object_hash=FORGED, size_bytes=FORGED_BYTES, replicas_wanted=1)
         request = Request(
             chain=chain.chain_id,
             member=victim,
-            number=writer.marks.members[victim].number + 1,
-            reign=writer.marks.reign,
+            number=backend.marks.members[victim].number + 1,
+            reign=backend.marks.reign,
             process="forged",
             commands=(Submitted("forged", False, None, canonical_bytes(command)),),
         )
-        transaction = sign_request(request, writer._ports.key)
+        transaction = sign_request(request, backend._ports.key)
         assert open_request(transaction, chain) is None
         return transaction
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from weft.coordinator.__main__ import main
 from weft.coordinator.chain.application import ChainApplication
+from weft.coordinator.chain.backend import ChainBackend
 from weft.coordinator.chain.cache import ChainCache
-from weft.coordinator.chain.writer import ChainWriter
 from weft.ledger.journal import SqliteJournal
 
 # The kill comes before or after the call.
@@ -21,7 +21,7 @@ STEPS = {
     "finalize": (ChainApplication, "commit", "before"),
     "append": (SqliteJournal, "append", "after"),
     "checkpoint": (ChainCache, "write_checkpoint", "after"),
-    "merge": (ChainWriter, "take_block", "after"),
+    "merge": (ChainBackend, "take_block", "after"),
     "answer": (ChainApplication, "commit", "after"),
 }
 trigger, step, victim = Path(sys.argv[1]), sys.argv[2], sys.argv[3]

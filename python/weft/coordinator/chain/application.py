@@ -6,10 +6,10 @@ from typing import Final
 
 import msgspec
 
+from weft.coordinator.chain.backend import ChainBackend
 from weft.coordinator.chain.blocks import Decided, Head, decide_block
 from weft.coordinator.chain.cache import ChainCache, Checkpoint
 from weft.coordinator.chain.requests import Request, open_request
-from weft.coordinator.chain.writer import ChainWriter
 from weft.ledger.cometbft.interface import TRANSACTION_BYTES_MAX
 from weft.ledger.core.replay import follow
 from weft.ledger.journal import Journal
@@ -35,14 +35,14 @@ class ChainApplication:
     def __init__(
         self,
         chain: Chain,
-        writer: ChainWriter,
+        backend: ChainBackend,
         journal: Journal,
         cache: ChainCache,
         clock: Clock,
         log: Log,
         metrics: Metrics,
     ) -> None:
-        self._chain, self._writer, self._journal, self._cache = chain, writer, journal, cache
+        self._chain, self._backend, self._journal, self._cache = chain, backend, journal, cache
         self._clock, self._log = clock, log
         self._admitted: Counter[int] = Counter()
         self._last: tuple[Sequence[bytes], Decided] | None = None
@@ -52,7 +52,7 @@ class ChainApplication:
 
     @property
     def height(self) -> int:
-        return self._writer.height
+        return self._backend.height
 
     def resume(self) -> int:
         self._admitted.clear()
@@ -80,7 +80,7 @@ class ChainApplication:
         if not chosen:
             return []
         transactions, requests = zip(*chosen.values(), strict=True)
-        decided = self._decide(requests, max(self._writer.marks.at_ms, self._clock.now_ms()))
+        decided = self._decide(requests, max(self._backend.marks.at_ms, self._clock.now_ms()))
         block = [decided.head, *transactions]
         self._last = block, decided
         return block
@@ -93,9 +93,9 @@ class ChainApplication:
         return True
 
     async def commit(self, block: Sequence[bytes]) -> None:
-        writer, state = self._writer, self._writer.state
-        head = _head_decoder.decode(block[0]) if block else Head(marks=writer.marks, batch=b"")
-        own = self._own_request(block) if writer.is_waiting else None
+        backend, state = self._backend, self._backend.writer.state
+        head = _head_decoder.decode(block[0]) if block else Head(marks=backend.marks, batch=b"")
+        own = self._own_request(block) if backend.is_waiting else None
         decided = self._check(block, is_committed=True) if own is not None else None
         sealed = unseal(head.batch, Position(state.marks.position + 1)) if head.batch else None
         draft = None if sealed is None else follow(state, sealed)
@@ -113,9 +113,9 @@ class ChainApplication:
         )
         self._last = None
         self._admitted.clear()
-        writer.take_block(head.marks, draft, sealed)
+        backend.take_block(head.marks, draft, sealed)
         if own is not None:
-            writer.take_outcomes(own, decided.outcomes[own.member] if isinstance(decided, Decided) else None)
+            backend.take_outcomes(own, decided.outcomes[own.member] if isinstance(decided, Decided) else None)
 
     def _check(self, block: Sequence[bytes], *, is_committed: bool = False) -> Decided | str:
         """Decide a block again; returns the reason if it breaks the rules."""
@@ -129,7 +129,7 @@ class ChainApplication:
         if not requests or len({request.member for request in requests}) != len(block) - 1:
             return "it has no request, or one that is forged or repeated"
         try:
-            at_ms, last_ms = _head_decoder.decode(block[0]).marks.at_ms, self._writer.marks.at_ms
+            at_ms, last_ms = _head_decoder.decode(block[0]).marks.at_ms, self._backend.marks.at_ms
         except msgspec.DecodeError, UnicodeDecodeError:
             return "its head is malformed"
         if not is_committed and not last_ms <= at_ms <= max(last_ms, self._clock.now_ms() + AHEAD_MS_MAX):
@@ -141,12 +141,12 @@ class ChainApplication:
         return decided
 
     def _decide(self, requests: Sequence[Request], at_ms: int) -> Decided:
-        writer = self._writer
-        return decide_block(self._chain, writer.state, writer.repeats, writer.marks, requests, at_ms)
+        backend = self._backend
+        return decide_block(self._chain, backend.writer.state, backend.writer.repeats, backend.marks, requests, at_ms)
 
     def _own_request(self, block: Sequence[bytes]) -> Request | None:
         requests = (self._next_request(transaction) for transaction in block[1:])
-        return next((one for one in requests if one is not None and one.member == self._writer.member), None)
+        return next((one for one in requests if one is not None and one.member == self._backend.member), None)
 
     def _next_request(self, transaction: bytes) -> Request | None:
         request = open_request(transaction, self._chain)
@@ -154,4 +154,4 @@ class ChainApplication:
 
     def _ahead(self, request: Request) -> int:
         """How many requests of its member must commit before this one; negative if its number is used."""
-        return request.number - self._writer.marks.members[request.member].number - 1
+        return request.number - self._backend.marks.members[request.member].number - 1

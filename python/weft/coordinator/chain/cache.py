@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from weft.coordinator.chain.blocks import ChainMarks, first_marks
-from weft.coordinator.writer.writer import REPLAY_BATCHES_MAX
+from weft.coordinator.writer.journal_backend import REPLAY_BATCHES_MAX
 from weft.ledger.core.replay import follow
 from weft.ledger.core.snapshot import Answered, Snapshot, parse_snapshot, restore
 from weft.ledger.core.state import State

@@ -16,9 +16,9 @@ from weft.api.client.encryption import CoordinatorEncryption
 from weft.api.client.interfaces import AsyncHttp
 from weft.config.chain import CHAIN_FILE, VARIABLE, check_rules, stored_chain, write_chain
 from weft.config.machine_key import read_machine_key
+from weft.coordinator.chain.backend import ChainPorts
 from weft.coordinator.chain.cache import ChainCache
 from weft.coordinator.chain.requests import chain_key
-from weft.coordinator.chain.writer import ChainPorts
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.ledger.cometbft.engine import CometEngine
 from weft.ledger.cometbft.home import DATA, listen_host, write_home

@@ -12,6 +12,7 @@ from weft.config.used_journals import last_used_shared_journal
 from weft.coordinator.chain.directory import cache_of, member_key
 from weft.coordinator.exposure import check_new_credentials
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
+from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.leader_election import TERM_PULSE_MS
 from weft.coordinator.writer.snapshots import Snapshots
 from weft.coordinator.writer.writer import Writer
@@ -58,8 +59,8 @@ async def found_chain(
         is_new = state.ledger is None
         if is_new:
             check_new_credentials(settings.secret)
-            writer = Writer(MemoryJournal(), clock, random, frozenset, log, Metrics())
-            await writer.open("founder")
+            writer = Writer(log, Metrics())
+            await JournalBackend(writer, MemoryJournal(), clock, random, log).open("founder")
             state = writer.state
         state.key_serial = None  # A chain's batches have no MAC.
         given = config.given_encryption(env)
@@ -144,7 +145,7 @@ async def _read_log(
         if shared is not None:
             await _check_stopped(shared)
         journal = AuthenticatedJournal(opened, lambda: settings.keyring, is_shared=settings.journal.is_shared)
-        writer = Writer(journal, clock, random, frozenset, log, Metrics())
+        writer = Writer(log, Metrics())
         folder = SnapshotFolder(directory / "snapshots", publisher)
         await Snapshots(
             writer,
@@ -159,7 +160,7 @@ async def _read_log(
             store=None,
         ).begin()
         journal.start_from(writer.state)
-        await writer.follow()
+        await JournalBackend(writer, journal, clock, random, log).follow()
     finally:
         await opened.close()
     return writer.state, writer.answered()

@@ -6,7 +6,7 @@ from typing import Final
 
 from weft.api.chain import ChainStatus, ComplaintBody, MemberInfo, MemberRole, MemberState, complaint_message
 from weft.coordinator.chain.application import ChainApplication
-from weft.coordinator.chain.writer import ChainPorts, ChainWriter
+from weft.coordinator.chain.backend import ChainBackend, ChainPorts
 from weft.coordinator.chain.writer_watch import WriterWatch
 from weft.model.access import fingerprint
 from weft.model.signing_keys import Domain, verify
@@ -23,7 +23,7 @@ class Member:
     def __init__(
         self,
         ports: ChainPorts,
-        writer: ChainWriter,
+        backend: ChainBackend,
         clock: Clock,
         log: Log,
         metrics: Metrics,
@@ -34,16 +34,19 @@ class Member:
         lease_ms: int,
     ) -> None:
         """`on_begun` is called when this member has become the writer, `on_followed` periodically while it follows."""
-        self.application = ChainApplication(ports.chain, writer, ports.cached.journal, ports.cache, clock, log, metrics)
-        self.watch = WriterWatch(ports, writer, clock, token, lease_ms)
-        self._ports, self._writer, self._log = ports, writer, log
+        self.application = ChainApplication(
+            ports.chain, backend, ports.cached.journal, ports.cache, clock, log, metrics
+        )
+        self.watch = WriterWatch(ports, backend, clock, token, lease_ms)
+        self.backend = backend
+        self._ports, self._log = ports, log
         self._on_begun, self._on_followed = on_begun, on_followed
         self._was_writer = False
         self._engine: asyncio.Task[None] | None = None
-        writer.on_block, writer.await_writer = self._on_block, self._await_writer
-        writer.lease_with(self.watch.lease_holds)
+        backend.on_block, backend.await_writer = self._on_block, self._await_writer
+        backend.writer.lease_with(self.watch.lease_holds)
         metrics.gauge("weft_term", "The latest term that this coordinator has seen in the log.", self._term)
-        metrics.gauge("weft_reigns", "Whether this coordinator is the writer.", lambda: float(writer.is_leader))
+        metrics.gauge("weft_reigns", "Whether this coordinator is the writer.", lambda: float(backend.writer.is_leader))
 
     @property
     def sees_writer(self) -> bool:
@@ -52,14 +55,14 @@ class Member:
 
     async def start(self) -> None:
         """The cache is loaded already, and the engine starts only when everything listens to the writer."""
-        self._log.info("member of a chain", chain=self._ports.chain.chain_id, height=self._writer.height)
+        self._log.info("member of a chain", chain=self._ports.chain.chain_id, height=self.backend.height)
 
     async def run(self) -> None:
         """Poll until cancelled. The engine runs on until `leave`. Raises if it fails."""
         self._on_followed()
         self._engine = asyncio.create_task(self._ports.engine.run(self.application), name="engine")
         while not self._engine.done():
-            if not self._writer.is_leader:
+            if not self.backend.writer.is_leader:
                 self._on_followed()
             await self.watch.check()
         self._engine.result()
@@ -73,9 +76,9 @@ class Member:
 
     def find_trouble(self) -> str | None:
         """Why this writer cannot write; None if it can, and for a follower."""
-        chain, writer = self._ports.chain, self._writer
-        is_cut_off = self._ports.engine.peer_count == 0 and writer.is_waiting
-        if writer.is_leader and (self.watch.is_stuck or is_cut_off or not writer.holds_lease):
+        chain, backend = self._ports.chain, self.backend
+        is_cut_off = self._ports.engine.peer_count == 0 and backend.is_waiting
+        if backend.writer.is_leader and (self.watch.is_stuck or is_cut_off or not backend.writer.holds_lease):
             return f"writes fail because fewer than {chain.quorum} of the chain's {len(chain.members)} members work"
         return None
 
@@ -105,7 +108,7 @@ class Member:
                 height=None if state is None else state.height,
                 complains=bool(marks.complainant),
             )
-            for member, state, marks in zip(chain.members, states, self._writer.marks.members, strict=True)
+            for member, state, marks in zip(chain.members, states, self.backend.marks.members, strict=True)
         ]
         working = sum(member.role in ("writer", "follower") for member in members)
         return ChainStatus(
@@ -114,9 +117,9 @@ class Member:
 
     def _on_block(self) -> None:
         self.watch.on_block()
-        was_writer, self._was_writer = self._was_writer, self._writer.is_leader
+        was_writer, self._was_writer = self._was_writer, self.backend.writer.is_leader
         if self._was_writer and not was_writer:
-            self._log.info("term begun", term=self._writer.term)
+            self._log.info("term begun", term=self.backend.writer.term)
             self._on_begun()
         elif was_writer and not self._was_writer:
             self._on_followed()
@@ -126,7 +129,7 @@ class Member:
             await self.watch.poll_writer()
 
     def _term(self) -> float:
-        ledger = self._writer.state.ledger
+        ledger = self.backend.writer.state.ledger
         return 0.0 if ledger is None else float(ledger.term)
 
 

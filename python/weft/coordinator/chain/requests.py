@@ -5,7 +5,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from weft.coordinator.writer.writer import BATCH_COMMANDS_MAX
+from weft.coordinator.writer.command_queue import BATCH_COMMANDS_MAX
 from weft.model.chain import Chain
 from weft.model.decoding import UNDECODABLE
 from weft.model.digest_encoding import canonical_bytes

@@ -11,7 +11,7 @@ from typing import Final
 from weft.api.chain import ChainPoll, MemberState
 from weft.api.client.call import ApiCall, as_request, parse
 from weft.api.client.interfaces import AsyncHttp
-from weft.coordinator.chain.writer import ChainPorts, ChainWriter
+from weft.coordinator.chain.backend import ChainBackend, ChainPorts
 from weft.coordinator.writer.changes import Changes
 from weft.model.ids import Term
 from weft.runtime.interfaces import Clock
@@ -24,13 +24,13 @@ class WriterWatch:
     """One member's side of the polls. `token` returns the current one for requests to other members."""
 
     def __init__(
-        self, ports: ChainPorts, writer: ChainWriter, clock: Clock, token: Callable[[], str], lease_ms: int
+        self, ports: ChainPorts, backend: ChainBackend, clock: Clock, token: Callable[[], str], lease_ms: int
     ) -> None:
-        self._ports, self._writer, self._clock, self._token, self._lease_ms = ports, writer, clock, token, lease_ms
+        self._ports, self._backend, self._clock, self._token, self._lease_ms = ports, backend, clock, token, lease_ms
         self._poll_ms = min(_POLL_MS_MAX, lease_ms // _POLLS_PER_LEASE)
         self._blocks = Changes(clock)
         self._links: dict[int, AsyncHttp] = {}
-        self._reign, self._seen_ms = writer.marks.reign, clock.monotonic_ms()
+        self._reign, self._seen_ms = backend.marks.reign, clock.monotonic_ms()
         self._polled_ms: dict[int, int] = {}
         self._ordered: Term | None = None
 
@@ -42,7 +42,7 @@ class WriterWatch:
     @property
     def is_stuck(self) -> bool:
         """Whether a request of this member has not committed for a whole lease."""
-        return self._writer.waited_ms >= self._lease_ms
+        return self._backend.waited_ms >= self._lease_ms
 
     def lease_holds(self) -> bool:
         """Whether too few members can have complained to replace this writer."""
@@ -51,34 +51,34 @@ class WriterWatch:
 
     def on_block(self) -> None:
         """Note a committed block."""
-        writer = self._writer
-        if writer.marks.reign != self._reign:
-            self._reign, self._seen_ms = writer.marks.reign, self._clock.monotonic_ms()
-            others = set(range(len(writer.marks.members))) - {writer.member}
+        backend = self._backend
+        if backend.marks.reign != self._reign:
+            self._reign, self._seen_ms = backend.marks.reign, self._clock.monotonic_ms()
+            others = set(range(len(backend.marks.members))) - {backend.member}
             self._polled_ms = dict.fromkeys(others, self._seen_ms)
         if self._is_vacant():
-            writer.complain(True)
+            backend.complain(True)
         self._blocks.notice()
 
     def order_complaint(self, term: int) -> None:
         """Complain of the writer of this term, however it responds, unless it has been replaced."""
-        if term >= self._writer.marks.reign:
-            self._ordered = self._writer.marks.reign
-            self._writer.complain(True)
+        if term >= self._backend.marks.reign:
+            self._ordered = self._backend.marks.reign
+            self._backend.complain(True)
 
     async def check(self) -> None:
         """Poll the writer once, and then wait until the next poll is due."""
-        writer, began_ms = self._writer, self._clock.monotonic_ms()
-        if not writer.is_leader and not self._is_vacant():
+        backend, began_ms = self._backend, self._clock.monotonic_ms()
+        if not backend.writer.is_leader and not self._is_vacant():
             await self.poll_writer()
-        is_gone = not writer.is_leader and not self.sees_writer
-        writer.complain(is_gone or self._ordered == writer.marks.reign)
+        is_gone = not backend.writer.is_leader and not self.sees_writer
+        backend.complain(is_gone or self._ordered == backend.marks.reign)
         await asyncio.sleep(max(0, began_ms + self._poll_ms - self._clock.monotonic_ms()) / 1_000)
 
     async def poll_writer(self) -> None:
         """Return when the writer has this member's blocks, or has failed to respond."""
-        marks, height = self._writer.marks, self._writer.height
-        if marks.writer is None or marks.writer == self._writer.member:
+        marks, height = self._backend.marks, self._backend.height
+        if marks.writer is None or marks.writer == self._backend.member:
             return
         state = await self.ask(marks.writer, height)
         if state is not None and state.is_writing and state.height >= height:
@@ -86,9 +86,9 @@ class WriterWatch:
 
     async def ask(self, member: int, height: int = 0) -> MemberState | None:
         """The state of another member, which waits a little for `height`; None if it does not respond."""
-        writer, chain = self._writer, self._ports.chain
-        supports = not writer.complains and self._ports.engine.peer_count > 0
-        poll = ChainPoll(member=writer.member, height=height, supports=writer.marks.reign if supports else None)
+        backend, chain = self._backend, self._ports.chain
+        supports = not backend.complains and self._ports.engine.peer_count > 0
+        poll = ChainPoll(member=backend.member, height=height, supports=backend.marks.reign if supports else None)
         call = ApiCall(operation="poll_member", reply=MemberState, body=poll, token=self._token())
         if member not in self._links:
             self._links[member] = self._ports.connect(chain.members[member].address)
@@ -100,9 +100,9 @@ class WriterWatch:
 
     async def answer(self, poll: ChainPoll) -> MemberState:
         """Answer another member's poll."""
-        writer = self._writer
-        await self._blocks.until(lambda: writer.height >= poll.height, self._poll_ms)
-        if poll.supports == writer.marks.reign and poll.member in self._polled_ms:
+        backend = self._backend
+        await self._blocks.until(lambda: backend.height >= poll.height, self._poll_ms)
+        if poll.supports == backend.marks.reign and poll.member in self._polled_ms:
             self._polled_ms[poll.member] = self._clock.monotonic_ms()
         return self.state()
 
@@ -110,10 +110,10 @@ class WriterWatch:
         """This member's state."""
         return MemberState(
             chain_id=self._ports.chain.chain_id,
-            member=self._writer.member,
-            height=self._writer.height,
+            member=self._backend.member,
+            height=self._backend.height,
             peer_count=self._ports.engine.peer_count,
-            is_writing=self._writer.is_writing and not self.is_stuck,
+            is_writing=self._backend.writer.is_writing and not self.is_stuck,
         )
 
     async def close(self) -> None:
@@ -123,7 +123,7 @@ class WriterWatch:
 
     def _is_vacant(self) -> bool:
         """Whether there is no writer yet, or it has resigned, or it is an earlier process of this member."""
-        writer, marks = self._writer, self._writer.marks
-        if writer.is_leader:
+        backend, marks = self._backend, self._backend.marks
+        if backend.writer.is_leader:
             return False
-        return marks.writer in (None, writer.member) or bool(marks.members[marks.writer or 0].complainant)
+        return marks.writer in (None, backend.member) or bool(marks.members[marks.writer or 0].complainant)

@@ -28,6 +28,7 @@ from weft.coordinator.recovery.rebuild import (
 )
 from weft.coordinator.recovery.replaced_journal import describe_old
 from weft.coordinator.recovery.salvage import salvage_journal
+from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.leader_election import Pulse
 from weft.coordinator.writer.writer import Writer
 from weft.ledger.availability.catalogue import FoundLog, Looked, Survey, survey_layers
@@ -176,9 +177,9 @@ class OfflineLedger:
                 yield LogBranches(self._settings, snapshots, layers, self._key, cluster_id), shown
 
     async def _begin_term(self, journal: AuthenticatedJournal, target: Target, abandoned: tuple[Digest, ...]) -> None:
-        writer = self._writer(journal)
-        writer.adopt(target.state, target.answered)
-        if not await writer.begin_term(f"{socket.gethostname()}:{os.getpid()}", abandoned=abandoned):
+        backend = self._backend(journal)
+        backend.writer.adopt(target.state, target.answered)
+        if not await backend.begin_term(f"{socket.gethostname()}:{os.getpid()}", abandoned=abandoned):
             raise JournalFailed("another coordinator is writing this log; stop it, and run this command again")
 
     async def authenticate(self, *, forced: bool) -> None:
@@ -296,13 +297,15 @@ class OfflineLedger:
 
     async def _found(self, journal: Journal) -> None:
         """Write the first batch of a new log."""
-        await self._writer(self._authenticated(journal)).open(f"{socket.gethostname()}:{os.getpid()}")
+        await self._backend(self._authenticated(journal)).open(f"{socket.gethostname()}:{os.getpid()}")
 
     def _authenticated(self, journal: Journal) -> AuthenticatedJournal:
         return AuthenticatedJournal(journal, lambda: self._settings.keyring, is_shared=self._settings.journal.is_shared)
 
-    def _writer(self, journal: AuthenticatedJournal) -> Writer:
-        return Writer(journal, self._clock, self._random, frozenset, self._log, Metrics(), seal=journal.seal)
+    def _backend(self, journal: AuthenticatedJournal) -> JournalBackend:
+        return JournalBackend(
+            Writer(self._log, Metrics()), journal, self._clock, self._random, self._log, seal=journal.seal
+        )
 
     def _snapshots(self) -> SnapshotFolder:
         if self._folder is None:

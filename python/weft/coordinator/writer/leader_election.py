@@ -29,7 +29,7 @@ from typing import Final
 
 import msgspec
 
-from weft.coordinator.writer.writer import Writer
+from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.ledger.journal import SharedJournal
 from weft.ledger.journal.incomplete_mark import check_filled, read_filling
 from weft.model.decoding import UNDECODABLE
@@ -65,7 +65,7 @@ class LeaderElection:
 
     def __init__(
         self,
-        writer: Writer,
+        backend: JournalBackend,
         journal: SharedJournal,
         clock: Clock,
         log: Log,
@@ -78,7 +78,7 @@ class LeaderElection:
         lease_ms: int,
     ) -> None:
         """`on_begun` is called after this coordinator has begun a term, `on_followed` periodically while it follows."""
-        self._writer = writer
+        self._backend, self._writer = backend, backend.writer
         self._journal = journal
         self._clock = clock
         self._log = log
@@ -92,7 +92,7 @@ class LeaderElection:
         self._seen_ms: int | None = None
         self._begun = metrics.counter("weft_terms_begun_total", "Terms that this coordinator has started.")
         metrics.gauge("weft_term", "The latest term that this coordinator has seen in the log.", self._last_term)
-        metrics.gauge("weft_reigns", "Whether this coordinator is the writer.", lambda: float(writer.is_leader))
+        metrics.gauge("weft_reigns", "Whether this coordinator is the writer.", lambda: float(self._writer.is_leader))
 
     @property
     def sees_writer(self) -> bool:
@@ -114,7 +114,7 @@ class LeaderElection:
             self._log.warning("the rebuild marker of the log could not be read", code=error.code, reason=error.message)
         else:
             await check_filled(self._journal, until)
-        await self._writer.follow()
+        await self._backend.follow()
         ledger = self._writer.state.ledger
         if ledger is None and unread is not None:
             raise unread
@@ -152,7 +152,7 @@ class LeaderElection:
             current = _parse(await self._journal.last_pulse())
             is_newest = current is None or current.term <= self._writer.term
             if not is_newest:
-                self._writer.doubt()
+                self._backend.doubt()
             await self._journal.pulse(self._sign())
             if is_newest:
                 self._pulsed_ms = began_ms
@@ -171,7 +171,7 @@ class LeaderElection:
             # Read the clock before the journal: a pause of this process in between must not count as the writer's
             # silence.
             now_ms = self._clock.monotonic_ms()
-            merged = await self._writer.follow()
+            merged = await self._backend.follow()
             sign = await self._journal.last_pulse()
             if merged or sign != self._seen or self._seen_ms is None:
                 self._see(sign)
@@ -204,7 +204,7 @@ class LeaderElection:
     async def _begin_term(self) -> bool:
         """Append the term's first batch. If the journal does not take it, a later call tries again."""
         try:
-            return await self._writer.begin_term(self._name, self._address, self._lease_holds)
+            return await self._backend.begin_term(self._name, self._address, self._lease_holds)
         except JournalDamaged, JournalTrimmed:
             raise
         except JournalFailed as error:

@@ -1,4 +1,4 @@
-"""The `Writer` of a chain's member. It appends nothing: it signs the waiting commands, and answers at their commit.
+"""The writer's backend in a chain. It appends nothing: it signs the waiting commands, and answers at their commit.
 
 One request is in flight at a time, and commands that arrive meanwhile form the next. It is offered again until a
 request with its number commits. If that was an earlier process's, the commands are sent under the next number.
@@ -19,8 +19,7 @@ from weft.coordinator.chain.blocks import OF_ANY_MEMBER, ChainMarks, Outcome
 from weft.coordinator.chain.cache import Cached, ChainCache
 from weft.coordinator.chain.requests import Request, Submitted, sign_request
 from weft.coordinator.writer.deciding import Pending
-from weft.coordinator.writer.idempotency import RepeatWindow
-from weft.coordinator.writer.writer import BATCH_COMMANDS_MAX, Writer
+from weft.coordinator.writer.writer import Writer
 from weft.ledger.cometbft.interface import TRANSACTION_BYTES_MAX, Engine
 from weft.ledger.core.command_fields import check_fields
 from weft.ledger.core.dispatch import NEEDS_SILENT_NODES
@@ -30,11 +29,9 @@ from weft.model.batch import SealedBatch
 from weft.model.chain import Chain
 from weft.model.commands import Command
 from weft.model.digest_encoding import canonical_bytes
-from weft.model.errors import WeftError
 from weft.model.ids import NodeId, Term
 from weft.model.signing_keys import SigningKey
 from weft.runtime.interfaces import Clock, Random
-from weft.runtime.telemetry import Log, Metrics
 
 _REQUEST_BYTES_MAX: Final = TRANSACTION_BYTES_MAX - 128
 """The rest is for the signature, and for numbers that grow."""
@@ -64,28 +61,27 @@ class ChainPorts:
         return index
 
 
-class ChainWriter(Writer):
-    """Has the state, `marks` and `height` after the committed blocks. `secret_id` returns that of the newest secret."""
+class ChainBackend:
+    """Has `marks` and `height` after the committed blocks. `secret_id` returns that of the newest secret.
+
+    The writer's `repeats` has only the answers in the log, so that all members have the same.
+    """
 
     def __init__(
         self,
+        writer: Writer,
         ports: ChainPorts,
         clock: Clock,
         random: Random,
-        silent: Callable[[], frozenset[NodeId]],
-        log: Log,
-        metrics: Metrics,
         *,
+        silent: Callable[[], frozenset[NodeId]],
         name: str,
         secret_id: Callable[[], str],
-        queue_max: int,
-        append_ms_max: int,
     ) -> None:
         cached = ports.cached
-        super().__init__(
-            cached.journal, clock, random, silent, log, metrics, queue_max=queue_max, append_ms_max=append_ms_max
-        )
-        self.adopt(cached.state, cached.answered)
+        writer.adopt(cached.state, cached.answered)
+        writer.accept_with(self._takes)
+        self.writer, self._queue = writer, writer.queue
         self.member, self.marks, self.height = ports.member, cached.checkpoint.marks, cached.checkpoint.height
         self.on_block: Callable[[], None] = lambda: None
         self.await_writer: Callable[[], Awaitable[None]] = _nothing
@@ -97,11 +93,6 @@ class ChainWriter(Writer):
         self._sent_ms = 0
         self._outcomes: asyncio.Future[list[Outcome] | None] | None = None
         self._closed_s = 0.0
-
-    @property
-    def repeats(self) -> RepeatWindow:
-        """The answers in the log, and no others, so that all members have the same."""
-        return self._repeats
 
     @property
     def is_waiting(self) -> bool:
@@ -118,15 +109,11 @@ class ChainWriter(Writer):
         """Whether this member wants another writer."""
         return self._distrusted == self.marks.reign
 
-    def lease_with(self, holds: Callable[[], bool]) -> None:
-        """Say how the writer knows that it has not been replaced."""
-        self._lease_holds = holds
-
     def complain(self, complains: bool) -> None:
         """Log a complaint of the current writer, or withdraw it."""
         self._distrusted = self.marks.reign if complains else None
         if self._has_news():
-            self._wake.set()
+            self._queue.wake()
 
     def take_block(self, marks: ChainMarks, draft: Draft | None, sealed: SealedBatch | None) -> None:
         """Merge a committed block, whose batch is in the journal."""
@@ -134,15 +121,14 @@ class ChainWriter(Writer):
         if draft is not None and sealed is not None:
             assert draft.ledger is not None, "a chain begins with a ledger"
             is_own = (marks.writer, draft.ledger.writer) == (self.member, self._process)
-            if is_own and self.is_leader:
-                self._term = draft.ledger.term
-            self._repeats.remember_batch(sealed.batch)
-            self._merge(draft, sealed)
-            self._batches.add()
-            self._events.add(len(sealed.batch.entries))
+            if is_own and self.writer.is_leader:
+                self.writer.term = draft.ledger.term
+            self.writer.repeats.remember_batch(sealed.batch)
+            self.writer.merge(draft, sealed)
+            self.writer.count_written(sealed)
             if is_own:
-                self._term = draft.ledger.term
-            self._step_down_if_superseded()
+                self.writer.term = draft.ledger.term
+            self.writer.step_down_if_superseded()
         self.on_block()
 
     def take_outcomes(self, request: Request, outcomes: list[Outcome] | None) -> None:
@@ -154,42 +140,39 @@ class ChainWriter(Writer):
 
     async def run(self) -> None:
         """Send requests until `close` is called, and the queue is empty."""
-        while not (self._closing and self._is_finished()):
+        while not (self._queue.is_closing and self._is_finished()):
             if not self._queue and not self._has_news():
-                self._wake.clear()
-                await self._wake.wait()
+                await self._queue.wait()
                 continue
-            await self._in_time([self._queue.popleft() for _ in range(min(len(self._queue), BATCH_COMMANDS_MAX))])
-        self._refuse_all(list(self._queue), "this member is stopping")
+            waiting = self._queue.take()
+            await self._queue.write_in_time(waiting, self._write(waiting))
+        self._queue.refuse_unwritten(self._queue.take(len(self._queue)), "this member is stopping")
 
     def close(self) -> None:
         """Take no more commands. The writer complains of itself, so that another member takes over at once."""
         self._closed_s = asyncio.get_running_loop().time()
-        super().close()
-        if self.is_leader:
+        self.writer.close()
+        if self.writer.is_leader:
             self.complain(True)
 
     def _takes(self, command: Command) -> bool:
         check_fields(command)
-        return self.is_leader or type(command) in OF_ANY_MEMBER
+        return self.writer.is_leader or type(command) in OF_ANY_MEMBER
 
     def _is_overdue(self) -> bool:
-        return self._closing and asyncio.get_running_loop().time() > self._closed_s + _CLOSING_S
+        return self._queue.is_closing and asyncio.get_running_loop().time() > self._closed_s + _CLOSING_S
 
     def _is_finished(self) -> bool:
-        return self._is_overdue() or not (self._queue or (self.is_leader and self._has_news()))
+        return self._is_overdue() or not (self._queue or (self.writer.is_leader and self._has_news()))
 
     def _has_news(self) -> bool:
         logged = self.marks.members[self.member]
         complainant = self._process if self.complains else ""
         return (logged.complainant, logged.secret_id) != (complainant, self._secret_id())
 
-    def _batch_bytes_max(self) -> int:
-        return _REQUEST_BYTES_MAX
-
     async def _write(self, waiting: list[Pending]) -> None:
         while (size_bytes := len(canonical_bytes(request := self._request(waiting)))) > _REQUEST_BYTES_MAX:
-            if not self._halve(waiting, size_bytes):
+            if not self._queue.halve(waiting, size_bytes, _REQUEST_BYTES_MAX):
                 return
         self._outcomes = asyncio.get_running_loop().create_future()
         self._sent, self._sent_ms = request, self._clock.monotonic_ms()
@@ -198,16 +181,12 @@ class ChainWriter(Writer):
         finally:
             self._sent = None
         if outcomes is None:
-            self._refuse_all(waiting, "the chain has not confirmed this, and may still commit it")
+            self._queue.refuse_unwritten(waiting, "the chain has not confirmed this, and may still commit it")
             return
-        if waiting and not self.is_leader:
+        if waiting and not self.writer.is_leader:
             await self.await_writer()
         for pending, outcome in zip(waiting, outcomes, strict=True):
-            self._commands.add(1, "refused" if isinstance(outcome, WeftError) else "accepted")
-            if isinstance(outcome, WeftError):
-                pending.refuse(outcome)
-            else:
-                pending.answer(outcome)
+            self._queue.answer(pending, outcome)
 
     async def _offer(self, request: Request, outcomes: "asyncio.Future[list[Outcome] | None]") -> list[Outcome] | None:
         while not outcomes.done() and not self._is_overdue():
