@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from weft.runtime.peer_credentials import peer_of
+
 _CAP: Final = struct.Struct("Q")
-_CREDENTIALS: Final = struct.Struct("3i")
 _KIND: Final = socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK
 
 
@@ -61,8 +62,7 @@ class LendingCaps:
         with suppress(OSError):
             while True:
                 connection, _ = self._listener.accept()
-                credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-                if _CREDENTIALS.unpack(credentials)[1] == os.geteuid():
+                if peer_of(connection).user == os.geteuid():
                     self._caps[connection] = None
                 else:
                     connection.close()

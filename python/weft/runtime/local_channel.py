@@ -15,10 +15,10 @@ import msgspec
 
 from weft.model.decoding import UNDECODABLE
 from weft.runtime.closing import Closeable
+from weft.runtime.peer_credentials import peer_of
 
 _HEAD: Final = struct.Struct("<QQ")
 """The length of a message, and the number of its files."""
-_CREDENTIALS: Final = struct.Struct("iII")
 _BYTES_AT_ONCE: Final = 1 << 20
 _FILES_AT_ONCE: Final = 250
 """The kernel passes at most 253 with one call."""
@@ -30,8 +30,7 @@ class LocalChannel(Closeable):
     def __init__(self, connection: socket.socket) -> None:
         self._socket = connection
         self.files: list[int] = []
-        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        self.peer_process, self.peer_user, _ = _CREDENTIALS.unpack(credentials)
+        self.peer_process, self.peer_user, _ = peer_of(connection)
 
     @classmethod
     def connect(cls, name: str) -> Self:

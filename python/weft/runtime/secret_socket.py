@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Final, NoReturn
 
-from weft.runtime.local_channel import LocalChannel
+from weft.runtime.peer_credentials import peer_of
 
 _TIMEOUT_S: Final = 30.0
 _RETRY_S: Final = 0.1
@@ -42,8 +42,8 @@ def _serve(listener: socket.socket, secret: bytes) -> NoReturn:
         except OSError:
             time.sleep(_RETRY_S)  # This process has no free descriptor.
             continue
-        with LocalChannel(connection) as channel, suppress(OSError):
-            if channel.peer_user in (0, os.geteuid()):
+        with connection, suppress(OSError):
+            if peer_of(connection).user in (0, os.geteuid()):
                 connection.send(secret, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
 

@@ -8,7 +8,6 @@ import contextlib
 import os
 import select
 import socket
-import struct
 import time
 from collections.abc import Iterator
 from typing import Final
@@ -19,13 +18,13 @@ from weft.api.client.type_info import prepared
 from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument, Unreachable
 from weft.runtime.closing import Closeable
+from weft.runtime.peer_credentials import peer_of
 
 _REQUEST_S: Final = 5.0
 _PAUSE_S: Final = 0.02
 _LINE_BYTES_MAX: Final = 64 << 10
 _PREFIX: Final = "\0weft-guest-"
 # Process, user and group.
-_CREDENTIALS: Final = struct.Struct("3i")
 
 
 class GuestRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -126,8 +125,7 @@ def ask_guest(name: str, request: GuestRequest, timeout_s: float) -> GuestAnswer
 
 def _is_trusted(connection: socket.socket) -> bool:
     """Whether root or this user is at the other end. Any user may take such a name."""
-    peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-    return _CREDENTIALS.unpack(peer)[1] in (0, os.geteuid())
+    return peer_of(connection).user in (0, os.geteuid())
 
 
 def _read_line(connection: socket.socket) -> bytes:

@@ -4,7 +4,6 @@ import errno
 import os
 import select
 import socket
-import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +17,7 @@ from weft.frontends.guest.memory import GuestMemory, passing_bytes
 from weft.frontends.guest.regions import new_region, region_of
 from weft.frontends.guest.running import RunningGuest
 from weft.model.errors import BadArgument
+from weft.runtime.peer_credentials import peer_of
 
 _MESSAGE_S: Final = 10.0
 _PATH_BYTES_MAX: Final = 107
@@ -49,8 +49,7 @@ class ConnectedVmm:
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
-        peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
-        self.process_id: Final[int] = struct.unpack("3i", peer)[0]
+        self.process_id: Final[int] = peer_of(connection).process
 
     def receive_memory(self) -> VmmMemory:
         """The guest's memory. Raises BadArgument for anything else."""
