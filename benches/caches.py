@@ -69,7 +69,7 @@ def in_lmcache(program: str, store: dict[str, object], extra: dict[str, str]) ->
 def with_weft(program: str) -> Sample:
     with lenders(1, 1_024 * MIB) as (cluster, _):
         store = {"type": "native_plugin", "module_path": "weft.kv", "class_name": "Blocks"}
-        parameters = {"cache": "bench", "name": "bench", "coordinator": cluster.url, "patience_ms": 5_000}
+        parameters = {"cache": "bench", "name": "bench", "coordinator": cluster.url, "timeout": 5}
         return in_lmcache(program, {**store, "adapter_params": parameters}, {"WEFT_SECRET": SECRET})
 
 

@@ -50,7 +50,7 @@ def calls(cache: weft.Cache, operation: Operation, memory: memoryview) -> Callab
 
 def main() -> None:
     wanted, memory = operations(), memoryview(np.ones(WALK_BYTES, np.uint8))
-    with lenders(1, 2 * WALK_BYTES) as (cluster, _), cluster.cache("bench", patience_ms=PATIENCE_MS) as cache:
+    with lenders(1, 2 * WALK_BYTES) as (cluster, _), cluster.cache("bench", timeout=PATIENCE_MS / 1000) as cache:
         results = measure_all(wanted, lambda operation: calls(cache, operation, memory), memory)
     finish(results)
 

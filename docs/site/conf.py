@@ -40,8 +40,6 @@ html_static_path = html_css_files = ["weft.css"]
 html_extra_path = ["index.html"]
 html_show_copyright = html_copy_source = False
 
-_OLD_SPELLING = re.compile(r"(\w*timeout|patience|lasts)_m?s")
-
 
 def _add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
     if page == root_doc:
@@ -53,16 +51,11 @@ def _add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
 
 
 def _plain_signature(_app: Sphinx, kind: str, _name: str, thing: Any, *_rest: object) -> tuple[str, None] | None:
-    """A signature without types, and without the old spellings of `timeout` and `ttl`, which still work."""
+    """A signature without types."""
     if kind not in ("function", "method") or not inspect.isfunction(thing):
         return None
     named = inspect.signature(thing).parameters
-
-    def is_replaced(name: str) -> bool:
-        old = _OLD_SPELLING.fullmatch(name)
-        return old is not None and {"patience": "timeout", "lasts": "ttl"}.get(old[1], old[1]) in named
-
-    shown = [one for name, one in named.items() if name != "self" and not is_replaced(name)]
+    shown = [one for name, one in named.items() if name != "self"]
     return str(inspect.Signature([one.replace(annotation=one.empty) for one in shown])), None
 
 

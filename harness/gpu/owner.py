@@ -20,7 +20,7 @@ def main() -> None:
     with Endpoint.listen(secret=SECRET, name="owner") as endpoint, endpoint.register(memory) as registered:
         greeting = {"metadata": endpoint.metadata.hex(), "advert": registered.advertise().encode().hex()}
         print(json.dumps(greeting), flush=True)
-        peer = endpoint.accept(10_000)
+        peer = endpoint.accept(timeout=10)
         assert peer is not None
         for line in sys.stdin:
             match line.strip():

@@ -27,7 +27,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for variable in OWN_SETTINGS:
         monkeypatch.delenv(variable, raising=False)
     monkeypatch.setenv("WEFT_DATA_DIR", str(tmp_path))
-    monkeypatch.setattr(joining, "connect_to", lambda url, secret, **_: weft.connect(url, secret=secret, patience_s=1))
+    monkeypatch.setattr(joining, "connect_to", lambda url, secret, **_: weft.connect(url, secret=secret, timeout=1))
 
 
 class Proxy(http.server.BaseHTTPRequestHandler):

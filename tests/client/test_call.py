@@ -148,7 +148,7 @@ def test_long_request_may_exceed_patience() -> None:
     http = ScriptedHttp(*[refusal("DA_PRIMARY_UNHEALTHY", "it is out", 409)] * 10)
 
     with pytest.raises(PrimaryUnhealthy):
-        Client(http=http, clock=FakeClock(), patience_s=0.5).reconcile()  # type: ignore[arg-type]
+        Client(http=http, clock=FakeClock(), timeout=0.5).reconcile()  # type: ignore[arg-type]
 
     assert http.timeouts_s[0] == 0.5 + LONG_REQUEST_MS_MAX / 1_000
 

@@ -116,7 +116,7 @@ def test_operations_describe_themselves() -> None:
     made = Client("http://10.0.0.1:8080", token="secret")
     assert repr(made) == "<Client of the coordinator at http://10.0.0.1:8080>"
     assert {"get_endpoint", "show_endpoint"} <= set(dir(made))
-    assert list(inspect.signature(made.get_placement).parameters) == ["hash", "rf", "at_least", "timeout", "patience_s"]
+    assert list(inspect.signature(made.get_placement).parameters) == ["hash", "rf", "at_least", "timeout"]
     assert "POST /nodes/{node_id}/endpoint" in pydoc.render_doc(made.register_endpoint)
     with pytest.raises(BadArgument, match=r"no parameter transport_typ; did you mean transport_type\?"):
         made.register_endpoint(0, transport_typ="tcp")
@@ -175,14 +175,14 @@ def test_retry_keeps_id_only_if_outcome_is_unknown() -> None:
 def test_refusal_raises_same_class_in_every_family(code: str, status: int, error: type[Exception]) -> None:
     http = ScriptedHttp(*[pools_refusal(code, status)] * 50)
     with pytest.raises(error) as raised:
-        client(http, patience_s=1.0).place_job()
+        client(http, timeout=1.0).place_job()
     assert raised.value.node_id == "a"  # type: ignore[attr-defined]
 
 
 def test_retries_end_at_deadline() -> None:
     clock = FakeClock()
     with pytest.raises(Unreachable):
-        client(ScriptedHttp(*[Unreachable("down")] * 99), clock, patience_s=3.0).show_health()
+        client(ScriptedHttp(*[Unreachable("down")] * 99), clock, timeout=3.0).show_health()
     assert clock.at_s <= 1003
 
 

@@ -70,7 +70,7 @@ def test_missing_secret_names_searched_places(tmp_path: Path) -> None:
 def test_unreachable_coordinator_error_names_remedy(monkeypatch) -> None:
     monkeypatch.setenv("WEFT_SECRET", "without one, the remedy depends on whether another user runs Weft here")
     with weft.connect("http://127.0.0.1:9") as cluster, pytest.raises(Unreachable, match="`weft up`"):
-        cluster.health(0.2)
+        cluster.health(timeout=0.2)
 
 
 def test_unreferenced_cluster_closes_connections() -> None:

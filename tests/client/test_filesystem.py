@@ -14,7 +14,7 @@ from weft.model.errors import Unreachable
 @pytest.fixture
 def unreachable(monkeypatch: pytest.MonkeyPatch) -> WeftFileSystem:
     """Return the files of a cluster whose coordinator is away."""
-    monkeypatch.setattr(filesystem, "connect", lambda *given, **named: connect(*given, **named, patience_s=0.1))
+    monkeypatch.setattr(filesystem, "connect", lambda *given, **named: connect(*given, **named, timeout=0.1))
     return WeftFileSystem("http://127.0.0.1:1", secret="s" * 32, skip_instance_cache=True)
 
 

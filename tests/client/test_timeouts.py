@@ -28,18 +28,16 @@ def test_timeout_is_seconds(connected):
     transfer.cancel()
 
 
-def test_blocking_calls_take_either_spelling_but_not_both(connected):
+def test_blocking_calls_check_their_timeout(connected):
     owner, peer = connected
     with owner.register(bytearray(b"weft")) as memory:
         advert, into = memory.advertise(ttl=600), bytearray(4)
-        assert peer.read_now(advert, into, timeout=30) == peer.readv_now([(advert, 0, into)], timeout_ms=30_000) == 4
+        assert peer.read_now(advert, into, timeout=30) == peer.readv_now([(advert, 0, into)], timeout=30) == 4
         assert into == b"weft"
-        for wrong in ({"timeout": -1}, {"timeout": "1"}, {"timeout": 1e300}, {"timeout": 1, "timeout_ms": 1}):
+        for wrong in ({"timeout": -1}, {"timeout": "1"}, {"timeout": 1e300}):
             for call in (peer.write_now, peer.write):
                 with pytest.raises(BadArgument, match=r"^timeout "):
                     call(advert, into, **wrong)
-    with pytest.raises(BadArgument, match="timeout is required"):
-        owner.accept()
 
 
 def test_advert_expires_after_its_ttl(connected):

@@ -56,7 +56,7 @@ def test_followers_naming_each_other_are_asked_with_pauses() -> None:
         FakeClock(),
     )
     with pytest.raises(NotTheWriter):
-        client(http, clock, patience_s=5.0).remove_node(node_id=3)
+        client(http, clock, timeout=5.0).remove_node(node_id=3)
     assert len(http.requests) < 40
     assert 3.0 < sum(clock.slept_s) <= 5.0
 
@@ -64,14 +64,14 @@ def test_followers_naming_each_other_are_asked_with_pauses() -> None:
 def test_readiness_check_is_not_redirected() -> None:
     http = ScriptedHttp(*[refusal_of_follower(family="weft")] * 50)
     with pytest.raises(NotTheWriter):
-        client(http, FakeClock(), patience_s=1.0).show_ready()
+        client(http, FakeClock(), timeout=1.0).show_ready()
     assert {request.at for request in http.requests} == {None}
 
 
 def test_client_waits_at_follower_without_writer() -> None:
     http, clock = ScriptedHttp(*[refusal_of_follower("")] * 50), FakeClock()
     with pytest.raises(NotTheWriter):
-        client(http, clock, patience_s=5.0).remove_node(node_id=3)
+        client(http, clock, timeout=5.0).remove_node(node_id=3)
     assert {request.at for request in http.requests} == {None}
 
 
@@ -156,7 +156,7 @@ def test_client_reaches_writer_through_follower() -> None:
             assert (await made.show_cluster(at_least=position)).nodes == 1
             one.coordinator.writer.close()
             with pytest.raises(Unavailable):
-                await made.call("remove_node", node_id="n1", patience_s=2)
+                await made.call("remove_node", node_id="n1", timeout=2)
             await made.close()
 
     asyncio.run(scenario())

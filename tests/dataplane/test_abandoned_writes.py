@@ -84,7 +84,7 @@ def test_abandoned_write_never_overwrites_later_one(owner: Endpoint, ending: str
         # Open connections of both kinds, which know the advert.
         peer.write(advert, bytes(SIZE)).wait()
         peer.write_now(advert, bytes(SIZE))
-        old = peer.write(advert, OLD * SIZE, timeout_ms=300 if ending == "timed out" else None)
+        old = peer.write(advert, OLD * SIZE, timeout=0.3 if ending == "timed out" else None)
         assert proxy.held.wait(DEADLINE_S)
         if ending == "cancelled":
             old.cancel()

@@ -42,7 +42,7 @@ class Pair:
         self.owner = Endpoint.listen(secret=SECRET, name="owner")
         self.other = Endpoint.listen(secret=SECRET, name="other")
         self.to_owner: Peer = self.other.connect(self.owner.metadata)
-        back = self.owner.accept(2_000)
+        back = self.owner.accept(timeout=2)
         assert back is not None
         self.to_other: Peer = back
 
@@ -219,7 +219,7 @@ def test_finished_transfer_stays_finished(pair: Pair) -> None:
     into = bytearray(1 << 20)
     with pair.owner.register(memory) as registered:
         transfer = pair.to_owner.read(registered.advertise(), into)
-        assert transfer.wait(5_000) == 1 << 20
+        assert transfer.wait(timeout=5) == 1 << 20
         transfer.cancel()
         for _ in range(3):
             assert transfer.poll()
@@ -283,7 +283,7 @@ def test_wait_timeout_does_not_end_transfer(pair: Pair) -> None:
     into = bytearray(10)
     receive = pair.to_owner.recv(into, tag=1)
     with pytest.raises(Busy):
-        receive.wait(10)
+        receive.wait(timeout=0.01)
     assert not receive.poll()
     pair.to_other.send(b"0123456789", tag=1).wait()
     assert receive.wait() == 10
@@ -291,12 +291,12 @@ def test_wait_timeout_does_not_end_transfer(pair: Pair) -> None:
 
 
 def test_unanswered_transfer_times_out(pair: Pair) -> None:
-    receive = pair.to_owner.recv(bytearray(10), tag=2, timeout_ms=50)
-    send = pair.to_other.send(b"x", tag=3, timeout_ms=50)
+    receive = pair.to_owner.recv(bytearray(10), tag=2, timeout=0.05)
+    send = pair.to_other.send(b"x", tag=3, timeout=0.05)
     with pytest.raises(TimedOut, match="something to be sent"):
-        receive.wait(5_000)
+        receive.wait(timeout=5)
     with pytest.raises(TimedOut, match="a receive to be posted"):
-        send.wait(5_000)
+        send.wait(timeout=5)
 
 
 def test_buffer_in_transfer_cannot_be_resized(pair: Pair) -> None:
@@ -306,7 +306,7 @@ def test_buffer_in_transfer_cannot_be_resized(pair: Pair) -> None:
         into.extend(b"more")
     receive.cancel()
     with pytest.raises(Cancelled):
-        receive.wait(5_000)
+        receive.wait(timeout=5)
     into.extend(b"more")
 
 
@@ -366,12 +366,12 @@ def test_invalid_argument_is_reported_by_name(pair: Pair) -> None:
         write_with: list[tuple[str, Callable[[], object]]] = [
             ("offset", lambda: peer.read_now(advert, into, offset=-1)),
             ("offset", lambda: peer.write(advert, into, offset=2**64)),
-            ("timeout_ms", lambda: peer.read(advert, into, timeout_ms=-1)),
-            ("timeout_ms", lambda: pair.owner.accept(-1)),
-            ("timeout_ms", lambda: pair.owner.notifications(-1)),
+            ("timeout", lambda: peer.read(advert, into, timeout=-1)),
+            ("timeout", lambda: pair.owner.accept(timeout=-1)),
+            ("timeout", lambda: pair.owner.notifications(timeout=-1)),
             ("tag", lambda: peer.send(into, tag=-1)),
             ("tag", lambda: peer.recv(into, tag=2**64)),
-            ("lasts_ms", lambda: memory.advertise(lasts_ms=-1)),
+            ("ttl", lambda: memory.advertise(ttl=-1)),
             ("offset", lambda: memory.advertise("0")),  # type: ignore[arg-type]
             ("size_bytes", lambda: memory.advertise(0, "5")),  # type: ignore[arg-type]
             ("size_bytes", lambda: pair.owner.allocate("5")),  # type: ignore[arg-type]
@@ -406,7 +406,7 @@ def descriptors() -> int:
 def test_unreferenced_peer_is_closed_after_its_transfers(pair: Pair) -> None:
     into, before = bytearray(5), descriptors()
     receive = pair.other.connect(pair.owner.metadata).recv(into, tag=9)
-    back = pair.owner.accept(2_000)
+    back = pair.owner.accept(timeout=2)
     assert back is not None
     gc.collect()
     assert back.send(b"hello", tag=9).wait() == receive.wait() == 5

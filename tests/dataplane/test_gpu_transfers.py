@@ -39,7 +39,7 @@ def connection(request: pytest.FixtureRequest) -> Iterator[tuple[Endpoint, Peer,
 
     with endpoint("owner") as owner, endpoint("other") as other:
         to_owner = other.connect(owner.metadata)
-        to_other = owner.accept(2_000)
+        to_other = owner.accept(timeout=2)
         assert to_other is not None
         yield owner, to_owner, to_other
 
@@ -137,7 +137,7 @@ def test_fragments_match_cpu_unpack(driver: Driver, connection: tuple[Endpoint, 
 def test_notification_carries_gpu_memory(driver: Driver, connection: tuple[Endpoint, Peer, Peer]) -> None:
     owner, to_owner, _ = connection
     to_owner.notify(b"weights", GpuArray(driver, b"from a GPU")).wait()
-    [notification] = owner.notifications(2_000)
+    [notification] = owner.notifications(timeout=2)
     assert (notification.name, notification.content) == (b"weights", b"from a GPU")
 
 
@@ -153,7 +153,7 @@ def test_transfer_waits_for_tensors_stream(driver: Driver, connection: tuple[End
         written = to_owner.write(advert, busy)
         received = to_other.recv(into, tag=1)
         sent = to_owner.send(busy, tag=1)
-        late, cancelled = to_owner.write(advert, busy, timeout_ms=50), to_owner.write(advert, busy)
+        late, cancelled = to_owner.write(advert, busy, timeout=0.05), to_owner.write(advert, busy)
         cancelled.cancel()
         with pytest.raises(TimedOut):
             late.wait()

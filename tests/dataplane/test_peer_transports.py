@@ -5,9 +5,7 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-import weft
 from harness.gpu.driver import Driver, GpuArray
-from weft import dataplane
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports
 from weft.dataplane.rdma import RdmaRecord
@@ -159,16 +157,6 @@ def test_unregistered_peer_can_be_connected(nodes: Nodes) -> None:
     assert nodes.log == [f"owner is reached by ipc ({record.host}:{record.port}), before its record is known"]
     with pytest.raises(Unreachable, match="owner responded at the address registered for third"):
         nodes.transports.connect_unregistered(msgspec.structs.replace(record, name="third"))
-
-
-def test_names_of_first_release_still_work() -> None:
-    assert dataplane.WayReport is dataplane.TransportReport
-    assert dataplane.Registered is dataplane.RegisteredEndpoint
-    assert dataplane.persistently is dataplane.retry_transfer
-    assert weft.Peer.take_way is weft.Peer.switch_transport
-    assert weft.Peer.retry_way is weft.Peer.retry_transport
-    assert weft.Member.ways is weft.Member.transports
-    assert weft.Cluster.calls is weft.Cluster.connector
 
 
 def test_gpu_data_path_is_reported_once(driver: Driver, nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:

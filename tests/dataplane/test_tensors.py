@@ -88,7 +88,7 @@ class RawTensor:
 def connection() -> Iterator[tuple[Endpoint, Peer, Peer]]:
     with Endpoint.listen(secret=SECRET, name="owner") as owner, Endpoint.listen(secret=SECRET, name="other") as other:
         to_owner = other.connect(owner.metadata)
-        to_other = owner.accept(2_000)
+        to_other = owner.accept(timeout=2)
         assert to_other is not None
         yield owner, to_owner, to_other
 

@@ -219,7 +219,7 @@ def test_tcpx_works_without_a_plugin(shared: SharedMemory) -> None:
         assert all(np.array_equal(part, shared.content[i * 1001 :][:100]) for i, part in enumerate(parts))
         transfers = [peer.read(shared.advert, part, offset=7) for part in parts]
         for transfer in transfers:
-            transfer.wait(5_000)
+            transfer.wait(timeout=5)
         assert all(np.array_equal(part, shared.content[7:107]) for part in parts)
 
 

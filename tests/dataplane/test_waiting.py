@@ -29,7 +29,7 @@ class Pair:
         self.owner = Endpoint.listen(secret=SECRET, name="owner", transport="tcp")
         self.other = Endpoint.listen(secret=SECRET, name="other", transport="tcp")
         self.to_owner: Peer = self.other.connect(self.owner.metadata)
-        back = self.owner.accept(2_000)
+        back = self.owner.accept(timeout=2)
         assert back is not None
         self.to_other: Peer = back
 
@@ -65,15 +65,15 @@ def run_beside_counter(waiting: Callable[[], object]) -> tuple[int, float]:
 
 def test_waiting_releases_gil(pair: Pair) -> None:
     def wait() -> None:
-        receive = pair.to_owner.recv(bytearray(10), tag=1, timeout_ms=250)
+        receive = pair.to_owner.recv(bytearray(10), tag=1, timeout=0.25)
         with pytest.raises(TimedOut):
             receive.wait()
 
     def accept() -> None:
-        assert pair.other.accept(250) is None
+        assert pair.other.accept(timeout=0.25) is None
 
     def notifications() -> None:
-        assert pair.other.notifications(250) == []
+        assert pair.other.notifications(timeout=0.25) == []
 
     for waiting in (wait, accept, notifications):
         # On a busy machine, the counter may get no CPU during one wait.
@@ -98,7 +98,7 @@ def test_awaited_transfer_times_out_without_blocking_loop(pair: Pair) -> None:
         ticking = asyncio.ensure_future(tick())
         started = time.monotonic()
         with pytest.raises(TimedOut) as caught:
-            await pair.to_owner.recv(bytearray(10), tag=1, timeout_ms=200)
+            await pair.to_owner.recv(bytearray(10), tag=1, timeout=0.2)
         assert 0.15 < time.monotonic() - started < 5
         assert caught.value.facts["peer"] == "owner"
         assert caught.value.facts["reason"] == "timed_out"
@@ -258,24 +258,24 @@ def test_signal_ends_call_to_stopped_peer(pair: Pair) -> None:
 def test_every_operation_has_timeout(verb: str) -> None:
     for name in (verb, f"{verb}_now"):
         if hasattr(Peer, name):
-            assert "timeout_ms" in inspect.signature(getattr(Peer, name)).parameters
+            assert "timeout" in inspect.signature(getattr(Peer, name)).parameters
 
 
 def test_closing_peer_ends_pending_send(pair: Pair) -> None:
     other = pair.other.connect(pair.owner.metadata)
-    sent, kept = other.send(b"hello", timeout_ms=20_000), pair.to_owner.send(b"hello", timeout_ms=20_000)
+    sent, kept = other.send(b"hello", timeout=20), pair.to_owner.send(b"hello", timeout=20)
     other.close()
     with pytest.raises(Closed):
-        sent.wait(5_000)
+        sent.wait(timeout=5)
     assert kept.state == "queued"
     kept.cancel()
 
 
 def test_notification_to_full_queue_times_out(pair: Pair) -> None:
     # The receiver keeps 1,024 notifications, and is busy until its program takes them.
-    posted = [pair.to_owner.notify(b"n", timeout_ms=10_000) for _ in range(1_024)]
+    posted = [pair.to_owner.notify(b"n", timeout=10) for _ in range(1_024)]
     for one in posted:
         one.wait()
     with pytest.raises(TimedOut, match="owner did not accept it in time: its notification queue is full"):
-        pair.to_owner.notify(b"n", timeout_ms=200).wait()
-    assert len(pair.owner.notifications(1_000)) == 1_024
+        pair.to_owner.notify(b"n", timeout=0.2).wait()
+    assert len(pair.owner.notifications(timeout=1)) == 1_024

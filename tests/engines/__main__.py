@@ -38,7 +38,7 @@ def ended(child: Child) -> list[str]:
 def answers_of_new_engine(crew: Crew, cluster: weft.Cluster) -> list[dict[str, Any]]:
     """Start an LMCache with nothing in its own memory and an engine, ask it, and end both."""
     store = {"type": "native_plugin", "module_path": "weft.kv", "class_name": "Blocks"}
-    store["adapter_params"] = {"cache": "chat", "name": "smollm2", "coordinator": cluster.url, "patience_ms": 5_000}
+    store["adapter_params"] = {"cache": "chat", "name": "smollm2", "coordinator": cluster.url, "timeout": 5}
     port = free_port()
     lmcache = crew.start(
         "LMCache",

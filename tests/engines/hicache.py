@@ -22,7 +22,7 @@ def engine(dtype: torch.dtype) -> tuple[torch.Tensor, HiCacheStorage]:
     ranks = {"tp_rank": 0, "tp_size": 1, "pp_rank": 0, "pp_size": 1, "attn_cp_rank": 0, "attn_cp_size": 1}
     kind = {"is_mla_model": False, "enable_storage_metrics": False, "is_page_first_layout": True, "model_name": "smol"}
     config = HiCacheStorageConfig(
-        extra_config={**EXTRA, "cache": "sglang", "name": "test", "patience_ms": 20_000}, **ranks, **kind
+        extra_config={**EXTRA, "cache": "sglang", "name": "test", "timeout": 20}, **ranks, **kind
     )
     storage = StorageBackendFactory.create_backend("dynamic", config, pool)
     storage.register_mem_pool_host(pool)

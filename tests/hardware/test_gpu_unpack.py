@@ -44,7 +44,7 @@ def test_gpu_kernel_matches_cpu_unpack(unpack: gpu.GpuUnpack, length: int) -> No
     bounce[:] = random.integers(0, 256, bounce_bytes, dtype=np.uint8).tobytes()
     target[:] = b"\xee" * target_bytes
     gathering = unpack.launch([block], int(source.handle), bounce_bytes, int(into.handle), target_bytes)
-    gathering.wait(10_000)
+    gathering.wait(timeout=10)
     expected = bytearray(b"\xee" * target_bytes)
     block.unpack(bounce, expected)
     assert bytes(target) == bytes(expected)

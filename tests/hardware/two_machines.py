@@ -51,7 +51,7 @@ def until[T](what: str, attempt: Callable[[], T]) -> T:
 
 def messages(member: weft.Member) -> Iterator[weft.Notification]:
     while True:
-        yield from until("a message", lambda: member.endpoint.notifications(1_000))
+        yield from until("a message", lambda: member.endpoint.notifications(timeout=1))
 
 
 def own() -> None:
@@ -61,7 +61,7 @@ def own() -> None:
     os.environ["WEFT_ENCRYPTION"] = "off"  # An encrypted cluster does not choose RDMA by itself.
     start("weft.coordinator --host 10.77.0.1")
     lender = start(LENDER)
-    with weft.Client(patience_s=PATIENCE_S) as client:
+    with weft.Client(timeout=PATIENCE_S) as client:
         until("the lender's start", lambda: time.sleep(1) or client.list_endpoints().endpoints)
         for node_id in (0, 1):
             client.register_node(
@@ -71,10 +71,10 @@ def own() -> None:
     pages.write(b"".join(content(page) for page in range(PAGES)))
     with (
         weft.start_pager(pages, len(pages), 1, 2, URL, sharing="first-touch"),
-        weft.connect(patience_s=PATIENCE_S).join("owner") as member,
+        weft.connect(timeout=PATIENCE_S).join("owner") as member,
         member.endpoint.register(bytearray(BLOCK)) as buffer,
     ):
-        peer = until("the reader's start", lambda: member.accept(1_000))
+        peer = until("the reader's start", lambda: member.accept(timeout=1))
         peer.notify(b"advert", buffer.advertise().encode()).wait()
         for message in messages(member):
             if message.name == b"discard":
@@ -142,7 +142,7 @@ def remove_under_load(steps: Sequence[Callable[[], None]], remove: Callable[[], 
             is_running = False
         for one in loads:
             one.result()
-    with weft.Client(patience_s=PATIENCE_S) as client:
+    with weft.Client(timeout=PATIENCE_S) as client:
         records = partial(map, client.get_endpoint, ("one", "owner", "1"))
         until("new records", lambda: time.sleep(1) or {record.transport_type for record in records()} == {"tcp"})
     print(f"machine 1 lost its device under load: {sum(counts.values())} rounds, all right")
@@ -155,12 +155,12 @@ def is_first_off() -> bool:
 
 
 def use() -> None:
-    cluster = weft.connect(patience_s=PATIENCE_S)
+    cluster = weft.connect(timeout=PATIENCE_S)
     member = until("the cluster's start", lambda: cluster.join("reader"))
     peer, inbox = until("the owner's start", lambda: member.peer("owner")), messages(member)
     advert = weft.Advert(next(inbox).content)
     region = until("the lender's start", lambda: cluster.region("pages", size="2MiB"))
-    memory = region.attach("exclusive", fault_timeout_ms=60_000)
+    memory = region.attach("exclusive", fault_timeout=60)
     array = cluster.array("rows", (8, BLOCK), "u1")
     pages = mmap.mmap(-1, PAGES * PAGE, flags=mmap.MAP_PRIVATE)
     pager = weft.start_pager(pages, len(pages), 0, 2, URL, sharing="first-touch")

@@ -113,7 +113,7 @@ def use_with_a_coordinator(chain: Chain) -> None:
     def coordinator() -> Iterator[weft.Client]:
         with (
             Crew({"WEFT_SECRET": "s" * 40}, without=OWN_SETTINGS) as crew,
-            weft.Client(start_coordinator(crew, settings), patience_s=DEADLINE_S) as client,
+            weft.Client(start_coordinator(crew, settings), timeout=DEADLINE_S) as client,
         ):
             yield client
 

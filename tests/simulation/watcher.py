@@ -63,7 +63,7 @@ class Watcher:
     async def _watch(self, process: Process) -> None:
         http = SimulatedHttp(self._cluster.network, process, PLACE)
         client = AsyncClient(
-            PLACE, token="", patience_s=_PATIENCE_S, http=http, clock=process.clock, chance=process.chance
+            PLACE, token="", timeout=_PATIENCE_S, http=http, clock=process.clock, chance=process.chance
         )
         while True:
             try:

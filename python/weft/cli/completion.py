@@ -66,7 +66,7 @@ class _Known(click.ParamType):  # type: ignore[type-arg]  # Generic only in rece
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:  # noqa: ARG002
         """The values that begin like this."""
         try:
-            with connect(ctx.params.get("coordinator"), patience_s=_PATIENCE_S) as cluster:
+            with connect(ctx.params.get("coordinator"), timeout=_PATIENCE_S) as cluster:
                 matching = (one for one in self._source(cluster, incomplete) if one.startswith(incomplete))
                 return [CompletionItem(one) for one in islice(matching, _OFFERED_MAX)]
         except WeftError:

@@ -75,7 +75,7 @@ def connect(coordinator: str | None, patience_s: float = PATIENCE_S) -> Iterator
     """A connection to the cluster. Errors inside end the command with a sentence."""
     with (
         failures_as_sentences(),
-        connect_to(coordinator, patience_s=max(patience_s, patience_for(coordinator))) as cluster,
+        connect_to(coordinator, timeout=max(patience_s, patience_for(coordinator))) as cluster,
     ):
         yield cluster
 

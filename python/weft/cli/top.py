@@ -61,7 +61,7 @@ _HEADINGS: Final = 8
 @json_option
 def top(client: Client, as_json: bool) -> None:
     """Monitor machines, jobs, regions and traffic. Press q or Ctrl-C to exit."""
-    shown: OverviewPart = client.call("show_overview", patience_s=PATIENCE_S)
+    shown: OverviewPart = client.call("show_overview", timeout=PATIENCE_S)
     if as_json:
         print_json(shown)
         return
@@ -77,7 +77,7 @@ def top(client: Client, as_json: bool) -> None:
             try:
                 if is_pressed(b"qQ", _EVERY_S):
                     return
-                shown, trouble = client.call("show_overview", patience_s=PATIENCE_S), ""
+                shown, trouble = client.call("show_overview", timeout=PATIENCE_S), ""
             except KeyboardInterrupt:
                 return
             except WeftError as error:

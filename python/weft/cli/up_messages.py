@@ -99,7 +99,7 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
 def _warn_if_unreachable(directory: Path, url: str, name: str) -> None:
     """Say what keeps others from this machine's memory. Waits a moment for another node to try."""
     ends_at, since = time.monotonic() + _TRIED_S, float("inf")
-    with connect_to(url, patience_s=_LOOK_S) as cluster, suppress(WeftError):
+    with connect_to(url, timeout=_LOOK_S) as cluster, suppress(WeftError):
         try:
             with suppress(NotFound):
                 cluster.ask(cluster.coordinator.admission(name, public_machine_key(directory)))
@@ -126,7 +126,7 @@ def _warn_if_unreachable(directory: Path, url: str, name: str) -> None:
 
 def _find_writer(url: str) -> tuple[str, WeftError | None]:
     """The writer of the cluster at this URL; or the URL, and why no coordinator responds."""
-    with connect_to(url, patience_s=_LOOK_S) as cluster:
+    with connect_to(url, timeout=_LOOK_S) as cluster:
         try:
             return writer_url(cluster, cluster.health(timeout=_LOOK_S * (2 * len(cluster.urls) - 1))), None
         except WeftError as error:

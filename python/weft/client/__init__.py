@@ -3,10 +3,7 @@
 Descriptions of clusters, regions and objects are the coordinator's own message types.
 """
 
-import sys
-
 from weft.api.caches import CacheSummary
-from weft.api.client import client
 from weft.api.client.client import AsyncClient, Client
 from weft.api.cluster import ClusterInfo, MemberBody, PeerInfo
 from weft.api.endpoints import EndpointInfo
@@ -37,12 +34,9 @@ from weft.api.regions import (
 )
 from weft.client.cache import Cache
 from weft.client.cluster import Cluster, connect
-from weft.client.connection import endpoint
 from weft.client.pager.start_pager import PagerHandle, start_pager
-from weft.client.regions import attachment, region
 from weft.client.regions.attachment import Attachment
 from weft.client.regions.region import Region
-from weft.client.transfers import member
 from weft.client.transfers.member import Member
 
 __all__ = [
@@ -85,7 +79,3 @@ __all__ = [
     "encode_event",
     "start_pager",
 ]
-
-# Released versions had the public classes in modules directly below this one, and programs may import them from there.
-for _module in (attachment, client, endpoint, member, region):
-    sys.modules[f"{__name__}.{_module.__name__.rpartition('.')[2]}"] = _module

@@ -50,7 +50,7 @@ class Cache(Closeable):
 
     def __init__(self, session: Session, name: str, size: int | str | None, patience_ms: int) -> None:
         if patience_ms < 1:
-            raise BadArgument(f"the timeout (or patience_ms) must be at least 1 ms, not {patience_ms} ms")
+            raise BadArgument(f"the timeout must be at least 1 ms, not {patience_ms} ms")
         self._session, self._patience_ms = session, patience_ms
         self._link = CacheLink(session, name, None if size is None else parse_size(size), patience_ms)
 
@@ -111,9 +111,7 @@ class Cache(Closeable):
         """
         return self._link.call(lambda client: client.get(keys, buffers, is_strict=not immutable))
 
-    def put(
-        self, keys: Keys, buffers: Sequence["Buffer"], *, ttl: float | None = None, lasts_s: float | None = None
-    ) -> list[bool]:
+    def put(self, keys: Keys, buffers: Sequence["Buffer"], *, ttl: float | None = None) -> list[bool]:
         """Store blocks, and return for each whether it is stored or being stored by another writer.
 
         Unlike `write`, this replaces an existing block only if that has a different size.
@@ -131,7 +129,7 @@ class Cache(Closeable):
         ...     cache.put(["a"], [b"12"]), cache.get(["a", "b"], [bytearray(2), bytearray(2)])
         ([True], [True, False])
         """
-        lasts_ms = _lifetime_ms(seconds_of(ttl, lasts_s, None, "ttl"))
+        lasts_ms = _lifetime_ms(seconds_of(ttl, None, "ttl"))
         return self._link.call(lambda client: client.put(keys, buffers, lasts_ms))
 
     def drop(self, keys: Keys) -> list[bool]:
@@ -170,9 +168,7 @@ class Cache(Closeable):
         block = bytearray(size_bytes)
         return block if self._link.call(lambda client: client.get([key], [block], is_strict=True))[0] else None
 
-    def write(
-        self, key: str | bytes, data: "Buffer", *, ttl: float | None = None, lasts_s: float | None = None
-    ) -> bool:
+    def write(self, key: str | bytes, data: "Buffer", *, ttl: float | None = None) -> bool:
         """Set a key's value, and return whether it was stored. After True, no earlier value is read.
 
         Args:
@@ -187,7 +183,7 @@ class Cache(Closeable):
         ...     cache.write("state", b"old"), cache.write("state", b"new", ttl=60), cache.read("state")
         (True, True, bytearray(b'new'))
         """
-        lasts_ms = _lifetime_ms(seconds_of(ttl, lasts_s, None, "ttl"))
+        lasts_ms = _lifetime_ms(seconds_of(ttl, None, "ttl"))
         return self._link.call(lambda client: client.replace([key], [data], lasts_ms))[0]
 
     def stats(self) -> CacheStats:

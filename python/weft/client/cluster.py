@@ -65,7 +65,6 @@ def connect(
     token: str | None = None,
     holder: str | None = None,
     timeout: float | None = None,
-    patience_s: float | None = None,
     outage_timeout: float = 0.0,
 ) -> "Cluster":
     """Connect to a cluster. No request is sent until the first call.
@@ -89,8 +88,8 @@ def connect(
     ...     "features" in cluster
     False
     """
-    patience_s = seconds_of(timeout, patience_s, PATIENCE_S, "timeout")
-    if (outage_timeout_s := seconds_of(outage_timeout, None, 0.0, "outage_timeout")) > OUTAGE_TIMEOUT_S_MAX:
+    patience_s = seconds_of(timeout, PATIENCE_S, "timeout")
+    if (outage_timeout_s := seconds_of(outage_timeout, 0.0, "outage_timeout")) > OUTAGE_TIMEOUT_S_MAX:
         raise BadArgument(f"outage_timeout must be at most {OUTAGE_TIMEOUT_S_MAX}: leases expire in a longer outage")
     raise_open_files_limit()
     config.clean_native_settings(os.environ)
@@ -396,9 +395,7 @@ class Cluster(Session):
         """
         return join(self, name, host=host, port=port)
 
-    def cache(
-        self, name: str, size: int | str | None = None, *, timeout: float | None = None, patience_ms: int | None = None
-    ) -> Cache:
+    def cache(self, name: str, size: int | str | None = None, *, timeout: float | None = None) -> Cache:
         """Open a cache, creating it if needed.
 
         Args:
@@ -415,7 +412,7 @@ class Cluster(Session):
         ...     cache.write("answer", b"42", ttl=600), cache.read("answer"), cache.read("question")
         (True, bytearray(b'42'), None)
         """
-        return Cache(self, name, size, milliseconds_of(timeout, patience_ms, PATIENCE_MS, "timeout"))
+        return Cache(self, name, size, milliseconds_of(timeout, PATIENCE_MS, "timeout"))
 
     def caches(self) -> list[CacheSummary]:
         """List the caches, with statistics as of each lender's last heartbeat."""
@@ -548,9 +545,9 @@ class Cluster(Session):
         """List the transfer endpoint that each node has registered."""
         return self.ask(self.coordinator.endpoints())
 
-    def health(self, patience_s: float | None = None, *, timeout: float | None = None) -> HealthBody:
+    def health(self, *, timeout: float | None = None) -> HealthBody:
         """The coordinator's health."""
-        return self.ask(self.coordinator.health(seconds_of(timeout, patience_s, None, "timeout")))
+        return self.ask(self.coordinator.health(seconds_of(timeout, None, "timeout")))
 
     def close(self) -> None:
         """Flush and release open attachments, and close the connections."""
@@ -593,4 +590,4 @@ def _reconnect(
         holder = None  # Earlier versions pickled the default name too.
     first, *others = config.coordinator_urls(os.environ, url)
     url = ",".join([first if origin is None else url_from(origin, first), *others])
-    return connect(url, secret=current_secret(secret), token=token, holder=holder, patience_s=patience_s)
+    return connect(url, secret=current_secret(secret), token=token, holder=holder, timeout=patience_s)

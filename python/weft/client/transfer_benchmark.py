@@ -15,7 +15,7 @@ from weft.client.cluster import Cluster
 from weft.dataplane.endpoint import Advert, Peer
 from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import spell
-from weft.model.constants import CONNECT_MS_MAX, MIB
+from weft.model.constants import MIB
 from weft.model.errors import CapacityExceeded, NodeNotFound, NodeUnavailable, ObjectCorrupt, WeftError
 
 _SHARE_BYTES = 64 * MIB
@@ -181,7 +181,7 @@ def _check_there(cluster: Cluster, node_id: str) -> None:
         raise NodeUnavailable(f"node {node_id} has not registered an address", node_id=node_id)
     host, port = where[node_id]
     try:
-        cluster.caller().measure(host, port, CONNECT_MS_MAX)
+        cluster.caller().measure(host, port)
     except WeftError as error:
         raise NodeUnavailable(
             f"node {node_id} does not respond at {host}:{port} (its status is {members[node_id]}): {error}",

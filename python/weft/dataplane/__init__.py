@@ -28,11 +28,6 @@ from weft.dataplane.stats import FaultStats
 from weft.dataplane.tls import issue_certificate, leave_tls, make_authority, prepare_tls, renew_tls, tls_names
 from weft.dataplane.transport_selection import RegisteredEndpoint
 
-# Programs written for commit 6c64263 may import these under their earlier names.
-Registered = RegisteredEndpoint
-WayReport = TransportReport
-persistently = retry_transfer
-
 __all__ = [
     "ArrayAccess",
     "ArrayChannel",
@@ -56,14 +51,12 @@ __all__ = [
     "RegionFile",
     "RegionMemory",
     "RegionPages",
-    "Registered",
     "RegisteredEndpoint",
     "Remote",
     "Sink",
     "Source",
     "TransportReport",
     "Unknown",
-    "WayReport",
     "block_checksum",
     "fail_at_exit",
     "find_guest_kernel_obstacle",
@@ -72,7 +65,6 @@ __all__ = [
     "limits",
     "make_authority",
     "measure_memory",
-    "persistently",
     "prepare_rdma",
     "prepare_tls",
     "qemu_library",

@@ -33,7 +33,6 @@ class Registration:
         *,
         writable: bool = True,
         ttl: float | None = None,
-        lasts_ms: int | None = None,
     ) -> Advert:
         """Return a signed memory descriptor that grants peers access to a range of the memory.
 
@@ -63,9 +62,7 @@ class Registration:
             raise BadArgument(
                 f"{size} bytes at {offset} are not a valid range; offset must be at least 0, and size_bytes at least 1"
             )
-        return self._endpoint.advertise(
-            self.number, offset, size, writable, milliseconds_of(ttl, lasts_ms, ADVERT_MS, "ttl")
-        )
+        return self._endpoint.advertise(self.number, offset, size, writable, milliseconds_of(ttl, ADVERT_MS, "ttl"))
 
     def withdraw(self, advert: Advert) -> None:
         """Revoke a memory descriptor. When this returns, no peer uses it any more."""

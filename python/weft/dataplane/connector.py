@@ -52,12 +52,13 @@ def use_best_transport(
             return choice
 
 
-_PROBE_MS: Final = 2_000
+_PROBE_S: Final = 2.0
 
 
 def connect_by_tcp(endpoint: Endpoint, theirs: RegisteredEndpoint, *, timeout_ms: int | None = None) -> Peer:
     """Connect to a node by TCP. Raises Unreachable, also when another node answers at its registered address."""
-    peer = endpoint.connect((theirs.host, theirs.port), timeout_ms=timeout_ms, plainly=True)
+    timeout = None if timeout_ms is None else timeout_ms / 1000
+    peer = endpoint.connect((theirs.host, theirs.port), timeout=timeout, plainly=True)
     if peer.name != theirs.name:
         peer.close()
         raise Unreachable(
@@ -104,7 +105,7 @@ class Connector:
         """Whether a node answers small requests, but not large ones. Takes up to two seconds."""
         theirs = self._records[name]
         try:
-            self._endpoint.survey(theirs.host, theirs.port, _PROBE_MS)
+            self._endpoint.survey(theirs.host, theirs.port, timeout=_PROBE_S)
         except WeftError as error:
             return "large packets" in error.message  # `probe_path` in rust/engine/src/calls/rpc.rs
         return False

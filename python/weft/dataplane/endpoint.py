@@ -28,7 +28,7 @@ from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transport_selection import Proximity
 from weft.model.constants import CONNECT_MS_MAX
 from weft.model.durations import milliseconds_of, required_timeout_in_ms, timeout_in_ms
-from weft.model.errors import BadArgument, BadFrame, WeftError
+from weft.model.errors import BadArgument, WeftError
 from weft.model.keyring import cluster_of
 from weft.runtime.closing import Closeable
 
@@ -132,7 +132,6 @@ class Endpoint(Closeable):
         cluster_id: bytes | None = None,
         congestion: str | None = None,
         connect_timeout: float | None = None,
-        connect_timeout_ms: int | None = None,
         transport: str | None = None,
         gpu: int | None = None,
     ) -> Self:
@@ -158,7 +157,7 @@ class Endpoint(Closeable):
             incarnation=incarnation,
             congestion=congestion,
             spin_us=TRANSFER_SPIN_US_MAX,
-            connect_timeout_ms=milliseconds_of(connect_timeout, connect_timeout_ms, CONNECT_MS_MAX, "connect_timeout"),
+            connect_timeout_ms=milliseconds_of(connect_timeout, CONNECT_MS_MAX, "connect_timeout"),
             transport=_checked(transport),
         )
         endpoint = cls(native, name=name, incarnation=incarnation, cluster_id=cluster, gpu=gpu)
@@ -244,7 +243,6 @@ class Endpoint(Closeable):
         where: bytes | tuple[str, int],
         *,
         timeout: float | None = None,
-        timeout_ms: int | None = None,
         plainly: bool = False,
     ) -> Peer:
         """Connect to another endpoint, with the best transport that works.
@@ -265,15 +263,13 @@ class Endpoint(Closeable):
         'owner'
         """
         host, port, gpu = _address(where)
-        timeout_ms = timeout_in_ms(timeout, timeout_ms)
+        timeout_ms = timeout_in_ms(timeout)
         native = self._native.connect(host, port, timeout_ms, plain=plainly)
         if gpu:
             self._compare_gpus(native, gpu, timeout_ms)
         return Peer(native) if plainly else self._log_transport(native)
 
-    def accept(
-        self, timeout_ms: int | None = None, *, timeout: float | None = None, plainly: bool = False
-    ) -> Peer | None:
+    def accept(self, *, timeout: float, plainly: bool = False) -> Peer | None:
         """Wait for a peer to connect, and return the connection to it.
 
         Args:
@@ -290,7 +286,7 @@ class Endpoint(Closeable):
         ...     owner.accept(timeout=10).name
         'reader'
         """
-        native = self._native.accept(required_timeout_in_ms(timeout, timeout_ms), plain=plainly)
+        native = self._native.accept(required_timeout_in_ms(timeout), plain=plainly)
         if native is None:
             return None
         return Peer(native) if plainly else self._log_transport(native)
@@ -314,26 +310,20 @@ class Endpoint(Closeable):
         """The RDMA device's error; None while it works, or without a device."""
         return self._native.rdma_trouble()
 
-    def measure(
-        self, host: str, port: int, timeout_ms: int | None = None, *, timeout: float | None = None
-    ) -> tuple[float, str]:
+    def measure(self, host: str, port: int, *, timeout: float | None = None) -> tuple[float, str]:
         """Return the minimum RTT in microseconds and its latency class: fast, standard or slow.
 
         The RTT is measured over a separate connection.
         """
-        rtt_us, tier, _ = self.survey(host, port, timeout_ms, timeout=timeout)
+        rtt_us, tier, _ = self.survey(host, port, timeout=timeout)
         return rtt_us, tier
 
-    def survey(
-        self, host: str, port: int, timeout_ms: int | None = None, *, timeout: float | None = None
-    ) -> tuple[float, str, Proximity]:
+    def survey(self, host: str, port: int, *, timeout: float | None = None) -> tuple[float, str, Proximity]:
         """Like `measure`, but also return whether the peer runs on this machine as the same user."""
-        rtt_us, tier, facts = self._native.measure(
-            host, port, milliseconds_of(timeout, timeout_ms, CONNECT_MS_MAX, "timeout")
-        )
+        rtt_us, tier, facts = self._native.measure(host, port, milliseconds_of(timeout, CONNECT_MS_MAX, "timeout"))
         return rtt_us, tier, proximity_of(facts)
 
-    def notifications(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> list[Notification]:
+    def notifications(self, *, timeout: float | None = None) -> list[Notification]:
         """Return all notifications that have arrived since the last call, oldest first.
 
         Args:
@@ -349,7 +339,7 @@ class Endpoint(Closeable):
         """
         return [
             Notification(sender=sender, name=name, content=content)
-            for sender, name, content in self._native.notifications(milliseconds_of(timeout, timeout_ms, 0, "timeout"))
+            for sender, name, content in self._native.notifications(milliseconds_of(timeout, 0, "timeout"))
         ]
 
     def status(self) -> EndpointStatus:
@@ -381,9 +371,6 @@ class Endpoint(Closeable):
         """Close the connection and raise if the peer shares another GPU than its metadata says."""
         try:
             native.ask(_TOPIC_GPU, f"{self._gpu}\0{expected}".encode(), timeout_ms)
-        except BadFrame:
-            # A peer of an earlier version does not know the question.
-            return
         except WeftError:
             native.close()
             raise

@@ -72,9 +72,9 @@ class Gathering:
         """Fragments that the kernel found outside its memory, known once it is done. Checked blocks have none."""
         return int.from_bytes(self._counter, "little")
 
-    def wait(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> None:
+    def wait(self, *, timeout: float | None = None) -> None:
         """Wait until it is done. Raises `TimedOut`, and `BadArgument` if fragments were refused."""
-        timeout_ms = milliseconds_of(timeout, timeout_ms, transfer_ms_max(0), "timeout")
+        timeout_ms = milliseconds_of(timeout, transfer_ms_max(0), "timeout")
         deadline = time.monotonic() + timeout_ms / 1000
         while not self.done:
             if time.monotonic() > deadline:
@@ -200,9 +200,7 @@ class GpuReader(Closeable):
         self._abandoned: list[Gathering] = []
         self._open = True
 
-    def read(
-        self, handle: int, offset: int, target: object, timeout_ms: int | None = None, *, timeout: float | None = None
-    ) -> int:
+    def read(self, handle: int, offset: int, target: object, *, timeout: float | None = None) -> int:
         """Fill device memory from the sender's buffer, and return its size in bytes.
 
         Args:
@@ -219,7 +217,7 @@ class GpuReader(Closeable):
         address, size = device_memory(target)
         # Without this, an earlier kernel that still writes to the tensor could overwrite the gathered bytes.
         self._unpack.follow(stream_of(target))
-        timeout_ms = milliseconds_of(timeout, timeout_ms, transfer_ms_max(size), "timeout")
+        timeout_ms = milliseconds_of(timeout, transfer_ms_max(size), "timeout")
         deadline = time.monotonic() + timeout_ms / 1000
 
         def rest_ms() -> int:
@@ -229,7 +227,9 @@ class GpuReader(Closeable):
         held: deque[tuple[int, Gathering]] = deque()
         if coming == 0:
             self._unpack.fill_zero(address, size)
-            self._unpack.launch([], self._bounce, self._connection.bounce_bytes, address, size).wait(rest_ms())
+            self._unpack.launch([], self._bounce, self._connection.bounce_bytes, address, size).wait(
+                timeout=rest_ms() / 1000
+            )
             return size
         at = 0
         try:
@@ -258,7 +258,7 @@ class GpuReader(Closeable):
 
     def _finish(self, held: deque[tuple[int, Gathering]], timeout_ms: int) -> None:
         slot, gathering = held[0]
-        gathering.wait(timeout_ms)
+        gathering.wait(timeout=timeout_ms / 1000)
         self._connection.give_back(slot)
         held.popleft()
 

@@ -219,7 +219,7 @@ class Lender(Closeable):
 
     def measure(self, host: str, port: int, timeout_ms: int = 2000) -> PeerDistance:
         """Measure the distance to a peer over a separate connection."""
-        rtt_us, tier, proximity = self._endpoint.survey(host, port, timeout_ms)
+        rtt_us, tier, proximity = self._endpoint.survey(host, port, timeout=timeout_ms / 1000)
         self._transports.record_proximity(host, port, proximity)
         return PeerDistance(rtt_us=rtt_us, tier=tier)
 
@@ -281,8 +281,3 @@ class Lender(Closeable):
         """Stop listening, close the connections and free all memory. Closing twice is harmless."""
         self.forwarder.close()
         self._server.close()
-
-    # Programs written for commit 6c64263 may use the earlier names.
-    lend_near = lend_ipc
-    tend = maintain
-    ways = transports

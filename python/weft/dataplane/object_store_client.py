@@ -54,7 +54,7 @@ _KEEP_EVERY_S: Final = STAGING_IDLE_MS / 4_000
 _SMALL_BYTES: Final = 1 << 20
 """Any disk and any link handles this quickly, so smaller objects need no keep-alive thread."""
 # Releasing a slot is optional: without it, the node takes the slot back after a timeout.
-_FINISH_MS: Final = 1_000
+_FINISH_S: Final = 1.0
 
 
 class Source(Protocol):
@@ -180,7 +180,7 @@ class Holder(Closeable):
             yield
         finally:
             with contextlib.suppress(WeftError):
-                self._peer.ask(TOPIC, encode(Finish(transfer_id=slot.transfer_id)), timeout_ms=_FINISH_MS)
+                self._peer.ask(TOPIC, encode(Finish(transfer_id=slot.transfer_id)), timeout=_FINISH_S)
 
     @contextlib.contextmanager
     def _keep_alive(self, slot: Granted) -> Iterator[Callable[[], contextlib.AbstractContextManager[None]]]:
@@ -216,7 +216,8 @@ class Holder(Closeable):
 
     def _ask(self, request: Request, timeout_ms: int | None = None) -> Held | Granted | Staged | Succeeded:
         with self._asking:
-            payload = self._peer.ask(TOPIC, encode(request), timeout_ms=timeout_ms or transfer_ms_max(CHUNK_BYTES))
+            timeout_ms = timeout_ms or transfer_ms_max(CHUNK_BYTES)
+            payload = self._peer.ask(TOPIC, encode(request), timeout=timeout_ms / 1000)
         return decode_answer(payload)
 
     def _ask_done(self, request: Request) -> None:

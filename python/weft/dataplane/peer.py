@@ -136,7 +136,6 @@ class Peer(Closeable):
         *,
         expected: RdmaRecord | None = None,
         timeout: float | None = None,
-        timeout_ms: int | None = None,
     ) -> None:
         """Switch new transfers to this transport. Running ones finish on the old transport, and none fails.
 
@@ -144,21 +143,13 @@ class Peer(Closeable):
         answer.
         """
         record = None if expected is None else astuple(expected)
-        self._native.take_way(
-            transport, milliseconds_of(timeout, timeout_ms, CONNECT_MS_MAX, "timeout"), expected=record
-        )
+        self._native.take_way(transport, milliseconds_of(timeout, CONNECT_MS_MAX, "timeout"), expected=record)
 
-    def retry_transport(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> bool:
+    def retry_transport(self, *, timeout: float | None = None) -> bool:
         """Retry the preferred transport after a failure. Returns whether it is used now."""
-        return self._native.retry_way(milliseconds_of(timeout, timeout_ms, CONNECT_MS_MAX, "timeout"))
+        return self._native.retry_way(milliseconds_of(timeout, CONNECT_MS_MAX, "timeout"))
 
-    # Programs written for commit 6c64263 may call these by their earlier names.
-    take_way = switch_transport
-    retry_way = retry_transport
-
-    def read(
-        self, advert: Advert, into: Any, *, offset: int = 0, timeout: float | None = None, timeout_ms: int | None = None
-    ) -> Transfer:
+    def read(self, advert: Advert, into: Any, *, offset: int = 0, timeout: float | None = None) -> Transfer:
         """Start reading remote memory, and return the `Transfer`. It fails with the remote errors of `read_now`.
 
         Args:
@@ -177,11 +168,9 @@ class Peer(Closeable):
         ...     other.connect(owner.metadata).read(memory.advertise(), into).wait(), into
         (3, bytearray(b'abc'))
         """
-        return Transfer(self._native.post(advert, into, offset, timeout_in_ms(timeout, timeout_ms), writes=False))
+        return Transfer(self._native.post(advert, into, offset, timeout_in_ms(timeout), writes=False))
 
-    def write(
-        self, advert: Advert, data: Any, *, offset: int = 0, timeout: float | None = None, timeout_ms: int | None = None
-    ) -> Transfer:
+    def write(self, advert: Advert, data: Any, *, offset: int = 0, timeout: float | None = None) -> Transfer:
         """Start writing remote memory, and return the `Transfer`. It fails with the remote errors of `read_now`.
 
         Args:
@@ -201,17 +190,17 @@ class Peer(Closeable):
         ...     other.connect(owner.metadata).write(memory.advertise(), b"XY", offset=2).wait(), buffer
         (2, bytearray(b'abXYef'))
         """
-        return Transfer(self._native.post(advert, data, offset, timeout_in_ms(timeout, timeout_ms), writes=True))
+        return Transfer(self._native.post(advert, data, offset, timeout_in_ms(timeout), writes=True))
 
-    def readv(self, items: Iterable[Item], *, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
+    def readv(self, items: Iterable[Item], *, timeout: float | None = None) -> Transfer:
         """Asynchronous `readv_now`."""
-        return Transfer(self._native.post_vector(items, timeout_in_ms(timeout, timeout_ms), writes=False))
+        return Transfer(self._native.post_vector(items, timeout_in_ms(timeout), writes=False))
 
-    def writev(self, items: Iterable[Item], *, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
+    def writev(self, items: Iterable[Item], *, timeout: float | None = None) -> Transfer:
         """Asynchronous `writev_now`."""
-        return Transfer(self._native.post_vector(items, timeout_in_ms(timeout, timeout_ms), writes=True))
+        return Transfer(self._native.post_vector(items, timeout_in_ms(timeout), writes=True))
 
-    def send(self, data: Any, *, tag: int = 0, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
+    def send(self, data: Any, *, tag: int = 0, timeout: float | None = None) -> Transfer:
         """Start sending data to the peer's `recv`. The `Transfer` completes when the peer has received it.
 
         Args:
@@ -230,9 +219,9 @@ class Peer(Closeable):
         ...     owner.accept(timeout=10).recv(bytearray(3), tag=7).wait(), sending.wait()
         (3, 3)
         """
-        return Transfer(self._native.send(tag, data, timeout_in_ms(timeout, timeout_ms)))
+        return Transfer(self._native.send(tag, data, timeout_in_ms(timeout)))
 
-    def recv(self, into: Any, *, tag: int = 0, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
+    def recv(self, into: Any, *, tag: int = 0, timeout: float | None = None) -> Transfer:
         """Post a receive for the peer's next `send`. The result of the `Transfer` is the number of bytes.
 
         Args:
@@ -251,18 +240,16 @@ class Peer(Closeable):
         ...     into[: owner.accept(timeout=10).recv(into).wait()]
         bytearray(b'abc')
         """
-        return Transfer(self._native.receive(tag, into, timeout_in_ms(timeout, timeout_ms)))
+        return Transfer(self._native.receive(tag, into, timeout_in_ms(timeout)))
 
-    def ask(self, topic: int, question: Any, *, timeout: float | None = None, timeout_ms: int | None = None) -> bytes:
+    def ask(self, topic: int, question: Any, *, timeout: float | None = None) -> bytes:
         """Send a request and wait for the response. It is never retried.
 
         Raises the peer's refusal, and connection errors.
         """
-        return self._native.ask(topic, question, timeout_in_ms(timeout, timeout_ms))
+        return self._native.ask(topic, question, timeout_in_ms(timeout))
 
-    def notify(
-        self, name: bytes, content: Any = b"", *, timeout: float | None = None, timeout_ms: int | None = None
-    ) -> Transfer:
+    def notify(self, name: bytes, content: Any = b"", *, timeout: float | None = None) -> Transfer:
         """Send a notification. It is done once the peer has it, and arrives after every write that was done before.
 
         Args:
@@ -279,7 +266,7 @@ class Peer(Closeable):
         ...     owner.notifications(timeout=10)[0].name
         b'done'
         """
-        return Transfer(self._native.notify(name, content, timeout_in_ms(timeout, timeout_ms)))
+        return Transfer(self._native.notify(name, content, timeout_in_ms(timeout)))
 
     def close(self) -> None:
         """Close the connection; in-flight transfers fail with `Closed`."""

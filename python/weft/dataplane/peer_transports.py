@@ -156,7 +156,7 @@ class PeerTransports:
 
         `on_name` gets the peer's name before the transport is chosen, so that it can fetch a missing record.
         """
-        peer = self._endpoint.accept(timeout_ms, plainly=True)
+        peer = self._endpoint.accept(timeout=timeout_ms / 1000, plainly=True)
         if peer is None:
             return None
         on_name(peer.name)

@@ -32,7 +32,7 @@ class Slots:
         if slot in self._lent:
             registration.withdraw(self._lent[slot])
             del self._lent[slot]
-        self._lent[slot] = registration.advertise(writable=write, lasts_ms=lasts_ms)
+        self._lent[slot] = registration.advertise(writable=write, ttl=lasts_ms / 1000)
         return self._lent[slot].encode()
 
     def read(self, slot: str, into: Buffer) -> None:

@@ -79,7 +79,7 @@ class Transfer:
         """
         return self._native.poll()[0] in _TERMINAL
 
-    def wait(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> int:
+    def wait(self, *, timeout: float | None = None) -> int:
         """Wait for completion and return the number of bytes transferred. A failed transfer raises its error.
 
         Args:
@@ -94,7 +94,7 @@ class Transfer:
         ...     other.connect(owner.metadata).read(memory.advertise(), bytearray(6)).wait(timeout=10)
         6
         """
-        return self._native.wait(timeout_in_ms(timeout, timeout_ms))
+        return self._native.wait(timeout_in_ms(timeout))
 
     def result(self) -> int:
         """The number of bytes transferred. Raises the transfer's error, `Cancelled`, or `Busy` while it is running."""

@@ -39,11 +39,10 @@ class Blocks:
         coordinator: str | None = None,
         workers: int = 4,
         timeout: float | None = None,
-        patience_ms: int | None = None,
     ) -> None:
         self._prefix = f"{weights_name(name, 'adapter_params')}/"
         self._cluster = connect(coordinator)
-        self._cache = self._cluster.cache(cache, size, timeout=timeout, patience_ms=patience_ms)
+        self._cache = self._cluster.cache(cache, size, timeout=timeout)
         self._prompts = RecentPrompts()
         # A look-up delays a request, so it does not wait behind bytes that are moved.
         self._movers = ThreadPoolExecutor(workers, thread_name_prefix="weft blocks")

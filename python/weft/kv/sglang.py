@@ -45,9 +45,7 @@ class HiCache(HiCacheStorage):  # type: ignore[misc]
             raise NotSupported("Weft's store keys pages by rank; start SGLang without its unified key scheme")
         name = weights_name(extra.get("name"), "--hicache-storage-backend-extra-config")
         self._cluster = connect(extra.get("coordinator"))
-        self._cache = self._cluster.cache(
-            extra["cache"], extra.get("size"), timeout=extra.get("timeout"), patience_ms=extra.get("patience_ms")
-        )
+        self._cache = self._cluster.cache(extra["cache"], extra.get("size"), timeout=extra.get("timeout"))
         self._model = f"{name}/{config.model_name}/{_weights()}/{_shard(config)}"
         self._prefix = self._model
         self._part_count = 1

@@ -201,7 +201,7 @@ def _names(found: list[config.Announcement]) -> str:
 
 def answers(url: str, patience_s: float, secret: str | None = None) -> bool:
     """Whether a coordinator answers there now."""
-    with connect_to(url, secret=secret, patience_s=patience_s) as cluster, suppress(WeftError):
+    with connect_to(url, secret=secret, timeout=patience_s) as cluster, suppress(WeftError):
         cluster.health()
         return True
     return False

@@ -193,7 +193,7 @@ def check_invitation(invited: config.Invitation) -> None:
             "WEFT_SECRET or WEFT_SECRET_FILE is set to another cluster's secret; unset it, and join again"
         )
     config.resolve_host(urlsplit(invited.url).hostname or "", "--join")
-    with connect_to(invited.url, secret=invited.secret, patience_s=5.0) as cluster:
+    with connect_to(invited.url, secret=invited.secret, timeout=5.0) as cluster:
         try:
             cluster.capacity()
         except Unauthorized as error:

@@ -22,7 +22,7 @@ def readmit(directory: Path, invited: config.Invitation, name: str | None) -> No
     name = name or running_node(directory, config.read_machine(directory) or config.MachineSettings())
     key = public_machine_key(directory)
     try:
-        with connect(invited.url, secret=invited.secret, patience_s=_PATIENCE_S) as cluster:
+        with connect(invited.url, secret=invited.secret, timeout=_PATIENCE_S) as cluster:
             try:
                 cluster.ask(cluster.coordinator.admission(name, key))
             except NodeBanned:

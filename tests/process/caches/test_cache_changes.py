@@ -9,7 +9,7 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
-from tests.process.caches.test_caches import KEYS, PATIENT_MS, fill, resident_mib
+from tests.process.caches.test_caches import KEYS, PATIENT_S, fill, resident_mib
 from tests.process.caches.test_caches import cache as cache
 from tests.process.conftest import DEADLINE_S, MIB, Pool, stopped
 from weft.cli.demo.cluster import start_node
@@ -41,10 +41,10 @@ def test_write_replaces_value_and_lifetime(cache: weft.Cache) -> None:
     assert cache.read("price") == b"24.50"
     assert cache.put(["price"], [b"00.00"]) == [True]
     assert cache.read("price") == b"24.50"
-    assert cache.write("kept", b"x", lasts_s=0.05)
+    assert cache.write("kept", b"x", ttl=0.05)
     assert cache.write("kept", b"x")
     assert cache.write("brief", b"x")
-    assert cache.write("brief", b"x", lasts_s=0.1)
+    assert cache.write("brief", b"x", ttl=0.1)
     wait_until(lambda: cache.exists(["kept", "brief"]) == [True, False])
     assert not cache.write("price", bytes(65 * MIB))
     assert cache.read("price") is None
@@ -54,7 +54,7 @@ def test_no_old_value_returns_when_lenders_join_and_leave(pool: Pool, cache: wef
     assert all(cache.write(key, b"old") for key in KEYS[:30])
     assert all(cache.put(KEYS[30:], [b"old"] * 10))
     pool.lend("c")
-    with pool.cluster.cache(cache.name, patience_ms=PATIENT_MS) as later:
+    with pool.cluster.cache(cache.name, timeout=PATIENT_S) as later:
         await_lenders(later, "abc")
         assert set(values(later)) == {b"old", None}, "only the keys that moved are misses"
         assert all(later.write(key, b"new") for key in KEYS)
@@ -68,7 +68,7 @@ def test_no_old_value_returns_when_lenders_join_and_leave(pool: Pool, cache: wef
 def test_lender_that_was_unresponsive_serves_no_old_value(pool: Pool, cache: weft.Cache) -> None:
     assert all(cache.write(key, b"old") for key in KEYS)
     assert cache.put(["immutable " + key for key in KEYS], [b"x"] * 40) == [True] * 40
-    with pool.cluster.cache(cache.name, patience_ms=300) as hasty, stopped(pool, "b"):
+    with pool.cluster.cache(cache.name, timeout=0.3) as hasty, stopped(pool, "b"):
         wait_until(lambda: len(pool.cluster.ask(pool.cluster.coordinator.cache(cache.name)).lenders) == 1)
         wait_until(lambda: all(hasty.write(key, b"new") for key in KEYS), deadline_s=DEADLINE_S)
     await_lenders(cache, "ab")
@@ -93,7 +93,7 @@ def test_client_that_is_cut_off_with_a_lender_reads_no_old_value(
         # Once the writer's list lacks the lender, nothing tells that one of the new epoch.
         with stopped(pool, "b"):
             wait_until(lambda: len(pool.cluster.ask(pool.cluster.coordinator.cache(cache.name)).lenders) == 1)
-            writer = stack.enter_context(pool.cluster.cache(cache.name, patience_ms=PATIENT_MS))
+            writer = stack.enter_context(pool.cluster.cache(cache.name, timeout=PATIENT_S))
             wait_until(lambda: all(writer.write(key, b"new") for key in KEYS), deadline_s=DEADLINE_S)
             monkeypatch.setattr(writer._link, "_learn", fail)
         assert b"old" not in values(cache)
@@ -101,7 +101,7 @@ def test_client_that_is_cut_off_with_a_lender_reads_no_old_value(
 
 
 def test_clear_takes_effect_in_every_program_at_once(pool: Pool, cache: weft.Cache) -> None:
-    with pool.cluster.cache(cache.name, size="32MiB", patience_ms=PATIENT_MS) as other:
+    with pool.cluster.cache(cache.name, size="32MiB", timeout=PATIENT_S) as other:
         for clear in (other.clear, lambda: pool.command("cache", "clear", cache.name)):
             assert all(cache.put(KEYS, [b"old"] * 40))
             clear()
@@ -114,7 +114,7 @@ def test_clear_takes_effect_in_every_program_at_once(pool: Pool, cache: weft.Cac
 
 def test_full_cache_keeps_the_start_of_a_prompt(pool: Pool, cache: weft.Cache) -> None:
     book = [f"book {number}" for number in range(200)]
-    with pool.cluster.cache(cache.name, size="40MiB", patience_ms=PATIENT_MS) as small:
+    with pool.cluster.cache(cache.name, size="40MiB", timeout=PATIENT_S) as small:
         small.put(book[:100], [BLOCK] * 100)
         small.put(book, [BLOCK] * 200)
         small.put(KEYS, [BLOCK] * 40)
@@ -126,7 +126,7 @@ def test_prompt_that_is_stored_in_batches_keeps_its_start(
     pool: Pool, cache: weft.Cache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WEFT_SECRET", pool.secret)
-    store = Blocks(cache.name, name="model", size="32MiB", coordinator=pool.url, patience_ms=PATIENT_MS)
+    store = Blocks(cache.name, name="model", size="32MiB", coordinator=pool.url, timeout=PATIENT_S)
 
     def results(_: int) -> list[bool]:
         assert select.select([store.event_fd()], [], [], 30)[0]
@@ -156,7 +156,7 @@ def test_prompt_stays_usable_when_a_lender_joins(pool: Pool, cache: weft.Cache) 
 def test_memory_of_expired_blocks_and_of_a_lowered_size_is_returned(pool: Pool, cache: weft.Cache) -> None:
     before_mib = resident_mib(pool)
     fill(cache, 48)
-    assert all(cache.put(KEYS, [bytes(MIB)] * 40, lasts_s=0.1))
+    assert all(cache.put(KEYS, [bytes(MIB)] * 40, ttl=0.1))
     wait_until(lambda: resident_mib(pool) - before_mib < 48 + 12)
     assert pool.command("cache", "create", cache.name, "--size", "8MiB").exit_code == 0
     wait_until(lambda: resident_mib(pool) - before_mib < 8 + 12)
@@ -186,7 +186,7 @@ def test_wrong_secret_is_logged(pool: Pool, cache: weft.Cache, caplog: pytest.Lo
     token = http_token(pool.secret.encode())
     with (
         weft.connect(pool.url, secret="x" * 64, token=token) as cluster,
-        cluster.cache(cache.name, patience_ms=PATIENT_MS) as locked_out,
+        cluster.cache(cache.name, timeout=PATIENT_S) as locked_out,
     ):
         assert not locked_out.write("key", b"x")
     assert ["secret" in one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING] == [True, True]
@@ -201,10 +201,10 @@ def test_cache_opens_without_coordinator_and_keeps_values_through_its_restart(cr
     for name in "ab":
         start_node(crew, name, f"http://{address}", 64 * MIB)
     with weft.connect(f"http://{address}", secret="a secret for tests") as cluster:
-        early = cluster.cache("web", patience_ms=PATIENT_MS)
+        early = cluster.cache("web", timeout=PATIENT_S)
         assert all(early.write(key, b"text") for key in KEYS)
         coordinator.kill()
-        late = cluster.cache("web", patience_ms=1_000)
+        late = cluster.cache("web", timeout=1)
         assert (late.read(KEYS[0]), late.write("key", b"x"), early.read(KEYS[0])) == (None, False, b"text")
         start(address.rpartition(":")[2])
         wait_until(lambda: set(values(late)) == {b"text"})

@@ -26,14 +26,14 @@ from weft.kv import Blocks
 
 pytestmark = pytest.mark.process
 
-PATIENT_MS = 20_000
+PATIENT_S = 20
 """A busy machine must not turn hits into misses."""
 KEYS = [f"key {number}" for number in range(40)]
 
 
 @pytest.fixture
 def cache(pool: Pool) -> Iterator[weft.Cache]:
-    with pool.cluster.cache("tests/cache", patience_ms=PATIENT_MS) as made:
+    with pool.cluster.cache("tests/cache", timeout=PATIENT_S) as made:
         yield made
     for left in pool.cluster.caches():
         pool.cluster.ask(pool.cluster.coordinator.delete_cache(left.name))
@@ -74,14 +74,14 @@ def test_block_of_another_size_is_missed_and_replaced(cache: weft.Cache) -> None
 def test_block_larger_than_a_frame_is_moved_whole(pool: Pool, cache: weft.Cache) -> None:
     pool.lend("large", 512)
     block, keys = np.arange((64 * MIB + 4_104) // 8), (f"large {number}" for number in range(20))
-    with pool.cluster.cache(cache.name, patience_ms=PATIENT_MS) as anew:
+    with pool.cluster.cache(cache.name, timeout=PATIENT_S) as anew:
         # The other two lenders have no room for it.
         key = next(key for key in keys if anew.write(key, block))
         assert anew.read(key) == memoryview(block).cast("B")
 
 
 def test_block_unused_for_longest_leaves(pool: Pool, cache: weft.Cache) -> None:
-    with pool.cluster.cache("small", size="8MiB", patience_ms=PATIENT_MS) as small:
+    with pool.cluster.cache("small", size="8MiB", timeout=PATIENT_S) as small:
         for number in range(200):
             assert small.write(f"block {number}", bytes(MIB // 4))
             assert small.exists(["block 0"]) == [True]
@@ -93,7 +93,7 @@ def test_block_unused_for_longest_leaves(pool: Pool, cache: weft.Cache) -> None:
 
 
 def test_block_expires(cache: weft.Cache) -> None:
-    assert cache.write("brief", b"x", lasts_s=0.05) is cache.write("lasting", b"x", lasts_s=600) is True
+    assert cache.write("brief", b"x", ttl=0.05) is cache.write("lasting", b"x", ttl=600) is True
     wait_until(lambda: cache.exists(["brief", "lasting"]) == [False, True])
 
 
@@ -109,14 +109,14 @@ def test_region_and_deletion_take_memory_back(pool: Pool, cache: weft.Cache) -> 
     region.delete()
     cache.delete()
     wait_until(lambda: resident_mib(pool) - before_mib <= 12)
-    with pool.cluster.cache(cache.name, patience_ms=PATIENT_MS) as again:
+    with pool.cluster.cache(cache.name, timeout=PATIENT_S) as again:
         assert again.stats().total.blocks == 0
 
 
 def test_lender_that_is_gone_has_misses_until_it_is_back(pool: Pool, cache: weft.Cache) -> None:
     assert all(cache.put(KEYS, [b"x"] * 40))
     at_a = cache.stats().lenders["a"].blocks
-    with pool.cluster.cache(cache.name, patience_ms=300) as hasty, stopped(pool, "b"):
+    with pool.cluster.cache(cache.name, timeout=0.3) as hasty, stopped(pool, "b"):
         wait_until(lambda: sum(hasty.exists(KEYS)) == at_a)
         assert "b" in hasty.stats().troubles
     pool.nodes["b"].child.kill()
@@ -133,7 +133,7 @@ def test_writers_of_one_key_store_it_once(cache: weft.Cache) -> None:
 
 
 def test_write_that_breaks_off_stores_nothing(pool: Pool, cache: weft.Cache, tmp_path: Path) -> None:
-    with (tmp_path / "block").open("w+b") as file, pool.cluster.cache(cache.name, patience_ms=PATIENT_MS) as writer:
+    with (tmp_path / "block").open("w+b") as file, pool.cluster.cache(cache.name, timeout=PATIENT_S) as writer:
         file.truncate(16 * MIB)
         with mmap.mmap(file.fileno(), 0) as block:
             # The kernel sends the first half, and fails at the second.
@@ -162,7 +162,7 @@ def test_wrong_arguments_are_named(pool: Pool, cache: weft.Cache) -> None:
         (lambda: cache.get(["a", "b"], [bytearray(1)]), "2 keys and 1 buffers"),
         (lambda: cache.exists(["a", 7]), r"keys\[1\] must be str or bytes"),
         (lambda: cache.exists(["k" * 513]), "more than 512 bytes"),
-        (lambda: cache.write("a", b"", lasts_s=0), "lasts_s"),
+        (lambda: cache.write("a", b"", ttl=0), "ttl"),
     ):
         with pytest.raises(BadArgument, match=message):
             call()
@@ -192,7 +192,7 @@ def test_commands_and_metrics_show_counts(pool: Pool, cache: weft.Cache) -> None
 
 def test_every_batch_of_lmcache_ends(pool: Pool, cache: weft.Cache, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WEFT_SECRET", pool.secret)
-    stores = [Blocks(cache.name, name=name, coordinator=pool.url, patience_ms=PATIENT_MS) for name in ("f16", "bf16")]
+    stores = [Blocks(cache.name, name=name, coordinator=pool.url, timeout=PATIENT_S) for name in ("f16", "bf16")]
 
     def end_of(store: Blocks, number: int) -> tuple[object, ...]:
         assert select.select([store.event_fd()], [], [], 30)[0]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import weft
-from tests.process.caches.test_caches import PATIENT_MS
+from tests.process.caches.test_caches import PATIENT_S
 from tests.process.caches.test_caches import cache as cache
 from tests.process.conftest import Pool
 from weft.errors import BadArgument, NotSupported
@@ -34,7 +34,7 @@ def rank(pool: Pool, cache: weft.Cache, monkeypatch: pytest.MonkeyPatch) -> Iter
     """Makes the store of one of two ranks of an MLA model, and its only page."""
     monkeypatch.setenv("WEFT_SECRET", pool.secret)
     monkeypatch.setitem(sys.modules, "sglang.srt.mem_cache.hicache_storage", SimpleNamespace(HiCacheStorage=Storage))
-    extra = {"cache": cache.name, "name": "v1", "interface_v1": 1, "coordinator": pool.url, "patience_ms": PATIENT_MS}
+    extra = {"cache": cache.name, "name": "v1", "interface_v1": 1, "coordinator": pool.url, "timeout": PATIENT_S}
     stores = []
 
     def make(number: int, **more: object) -> tuple[Any, "ctypes.Array[ctypes.c_char]"]:

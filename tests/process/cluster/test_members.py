@@ -105,7 +105,7 @@ def test_invalid_member_name_is_rejected(founded: weft.Cluster) -> None:
 def test_members_exchange_messages_by_name(founded: weft.Cluster) -> None:
     with founded.join("a") as a, founded.join("b") as b:
         to_b = a.peer("b")
-        to_a = b.accept(5_000)
+        to_a = b.accept(timeout=5)
         assert to_a is not None
         assert to_a.name == "a"
         into = bytearray(9)

@@ -27,7 +27,7 @@ cluster = weft.connect()
 with cluster.region("named-" + sys.argv[1], size="4MiB").attach("exclusive") as memory:
     memory.write(0, marked("region"))
 cluster.array(sys.argv[1], 4 << 20, "u1")[:] = numpy.frombuffer(marked("array"), "u1")
-assert cluster.cache("c", patience_ms=10_000).write(sys.argv[1], marked("cache"))
+assert cluster.cache("c", timeout=10).write(sys.argv[1], marked("cache"))
 assert cluster.get(cluster.put(marked("object"), replicas=2)) == marked("object")
 heap = f"data = [bytearray({marked('heap')[:64]!r} * 65536) for _ in range(24)]; assert data[0] == data[-1]"
 subprocess.run(["weft", "run", "--library", "--local", "16MiB", "--", sys.executable, "-c", heap], check=True)
@@ -46,7 +46,7 @@ with weft.Endpoint() as endpoint:
 HOLD = """
 import sys, weft
 cluster = weft.connect()
-array, cache = cluster.array("held", 1 << 20, "u1"), cluster.cache("held", patience_ms=10_000)
+array, cache = cluster.array("held", 1 << 20, "u1"), cluster.cache("held", timeout=10)
 with cluster.region("held-region", size="4MiB").attach("exclusive") as memory:
     before = bytes(16)
     for line in sys.stdin:

@@ -92,7 +92,7 @@ def test_tls_encrypts_pages_and_objects(
 
 CACHE_PROGRAM = """
 import weft
-with weft.connect() as cluster, cluster.cache("prompts", patience_ms=20_000) as cache:
+with weft.connect() as cluster, cluster.cache("prompts", timeout=20) as cache:
     block = bytes(range(256)) * 4096
     print("found:", cache.write("a secret key", block) and cache.read("a secret key") == block)
 """

@@ -12,7 +12,7 @@ import pytest
 
 from harness.processes import open_process
 from harness.waiting import wait_until
-from tests.process.caches.test_caches import PATIENT_MS
+from tests.process.caches.test_caches import PATIENT_S
 from tests.process.conftest import MIB, PROGRAMS, Pool, content_of
 from tests.process.lenders.test_owner_first import holders
 from weft.client.regions.region import Mode
@@ -72,7 +72,7 @@ def spill_trouble(pool: Pool, node_id: str) -> str:
 def test_lender_with_large_pages_and_an_old_kernel(pool: Pool, tmp_path: Path) -> None:
     subprocess.run(["cc", "-shared", "-fPIC", PROGRAMS / "other_madvise.c", "-o", tmp_path / "other.so"], check=True)
     status = Path(f"/proc/{pool.lend('other', 256, LD_PRELOAD=str(tmp_path / 'other.so')).child.pid}/status")
-    one, kept = (pool.cluster.cache(name, patience_ms=PATIENT_MS) for name in ("one", "kept"))
+    one, kept = (pool.cluster.cache(name, timeout=PATIENT_S) for name in ("one", "kept"))
     blocks = {str(number): content_of(20_000, str(number)) for number in range(100)}
     for key, block in blocks.items():
         assert one.write(key, block)
@@ -131,7 +131,7 @@ def test_only_replica_on_a_disk_that_fails_is_an_error_and_not_zeros(pool: Pool,
     subprocess.run(["sync", "--file-system", disk], check=False, capture_output=True)
     wait_until(lambda: "has write errors" in spill_trouble(pool, "thin"))
     with pytest.raises(WeftError), region.attach("exclusive") as memory:
-        memory.read(19 * MIB, 4_096, timeout_ms=500)
+        memory.read(19 * MIB, 4_096, timeout=0.5)
     wait_until(lambda: region.refresh().info.state != "ready")
 
 
@@ -153,4 +153,4 @@ def test_pages_that_a_disk_under_overlayfs_has_lost_are_an_error(pool: Pool, mou
         with region.attach(mode) as memory:
             subprocess.run(["sync", "--file-system", disk], check=False, capture_output=True)
             reclaim_file_pages(node.child.pid)
-            assert memory.read(0, len(content), timeout_ms=500) == content
+            assert memory.read(0, len(content), timeout=0.5) == content

@@ -114,7 +114,7 @@ def test_killed_local_lender_never_reads_as_zeros(pool: Pool) -> None:
     content = content_of(8 * MIB)
     region = pool.filled("sealed", content)
     lost, kept = first_offset_at(region, "b"), first_offset_at(region, "a")
-    with region.attach("private", fault_timeout_ms=2000) as memory:
+    with region.attach("private", fault_timeout=2) as memory:
         assert memory.read(lost, 4096) == content[lost : lost + 4096]
         assert memory.stats().counters["near_extents"] > 0
         pool.nodes["b"].child.kill()
@@ -158,11 +158,11 @@ def test_stopped_local_peer_is_readable_and_writes_time_out(
         assert seen == content
         with stopped(pool, "b"):
             # Reads come from shared memory, without the peer.
-            peer.read_now(right, memoryview(seen)[: MIB // 2], offset=MIB // 2, timeout_ms=1000)
+            peer.read_now(right, memoryview(seen)[: MIB // 2], offset=MIB // 2, timeout=1)
             assert seen[: MIB // 2] == content[MIB // 2 :]
             began = time.monotonic()
             with pytest.raises(TimedOut):
-                peer.write_now(right, bytes(MIB), timeout_ms=500)
+                peer.write_now(right, bytes(MIB), timeout=0.5)
             assert time.monotonic() - began < 10.0
         peer.write_now(right, content[::-1])
         peer.read_now(right, seen)
@@ -179,7 +179,7 @@ def test_killed_local_peer_never_reads_as_zeros(pool: Pool) -> None:
         with contextlib.suppress(WeftError):
             while time.monotonic() < end:
                 seen[:] = bytes(MIB)
-                peer.read_now(right, seen, timeout_ms=2000)
+                peer.read_now(right, seen, timeout=2)
                 assert seen == content
         assert time.monotonic() < end
         while mapped_extents():

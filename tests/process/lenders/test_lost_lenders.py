@@ -40,7 +40,7 @@ def test_reading_page_of_killed_lender_raises_exception(pool: Pool) -> None:
         pool.nodes["b"].child.kill()
 
         with pytest.raises(PageUnavailable) as failed:
-            memory.read(lost, 1, timeout_ms=2000)
+            memory.read(lost, 1, timeout=2)
 
         assert (failed.value.region, failed.value.offset, failed.value.node) == ("sealed", lost, "b")
         assert memory.read(kept, 4096) == content[kept : kept + 4096]
@@ -91,7 +91,7 @@ def test_flush_to_killed_lender_fails(pool: Pool) -> None:
     pool.nodes["b"].child.kill()
 
     with pytest.raises(WeftError):
-        memory.flush(timeout_ms=2000)
+        memory.flush(timeout=2)
     assert not memory.detached
 
     memory.detach(flush=False)

@@ -189,7 +189,7 @@ def test_lender_returns_to_its_idle_size(pool: Pool) -> None:
 def test_cache_gives_way_to_owners_program(pool: Pool, machine: ControlGroup) -> None:
     node = lend(pool, machine)
     keys, blocks = [str(number) for number in range(288)], [content_of(MIB)] * 288
-    with pool.cluster.cache("guest", patience_ms=20_000) as cache:
+    with pool.cluster.cache("guest", timeout=20) as cache:
         wait_until(lambda: cache.put(keys, blocks) and cache.stats().lenders["owners"].used_bytes > LIMIT - OWNERS)
         with owners_program(machine):
             assert node.child.process.poll() is None, "the node was OOM-killed"

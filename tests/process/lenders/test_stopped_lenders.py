@@ -40,7 +40,7 @@ def test_reads_from_stopped_lender_time_out_and_recover(pool: Pool, monkeypatch:
         with stopped(pool, "b"):
             started = time.monotonic()
             with pytest.raises(PageUnavailable):
-                memory.prefetch(lost, 4096, timeout_ms=500)
+                memory.prefetch(lost, 4096, timeout=0.5)
             assert time.monotonic() - started < 4.5, "the call waited for the fault's own deadline"
             assert memory.read(kept, 4096) == content[kept : kept + 4096]
         assert memory.read(lost, 4096) == content[lost : lost + 4096]

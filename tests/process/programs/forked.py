@@ -19,8 +19,8 @@ other = Endpoint.listen(secret=b"tests", transport=transport)
 buffer = bytearray(os.urandom(SIZE))
 registration = owner.register(buffer)
 advert = registration.advertise()
-peer, back = other.connect(owner.metadata), owner.accept(2_000)
-under_way = peer.recv(bytearray(10), timeout_ms=20_000)
+peer, back = other.connect(owner.metadata), owner.accept(timeout=2)
+under_way = peer.recv(bytearray(10), timeout=20)
 child = os.fork()
 if child == 0:
     if what == "leave":
@@ -31,7 +31,7 @@ if child == 0:
         "notify": lambda: peer.notify(b"name", b"content"),
         "ask": lambda: peer.ask(1 << 40, b"anybody?"),
         "wait": under_way.wait,
-        "accept": lambda: owner.accept(10),
+        "accept": lambda: owner.accept(timeout=0.01),
         "register": lambda: owner.register(bytearray(1)),
         "connect": lambda: other.connect(owner.metadata),
     }
@@ -62,7 +62,7 @@ assert back is not None
 back.send(b"0123456789").wait()
 assert under_way.wait() == 10
 peer.notify(b"name", b"content").wait()
-assert [notice.content for notice in owner.notifications(2_000)] == [b"content"]
+assert [notice.content for notice in owner.notifications(timeout=2)] == [b"content"]
 registration.release()
 other.close()
 owner.close()

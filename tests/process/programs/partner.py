@@ -24,9 +24,9 @@ def main() -> None:
         print(f"partner {endpoint.metadata.hex()} {registered.advertise().encode().hex()}", flush=True)
         peers: dict[str, weft.Peer] = {}
         while True:
-            for notice in endpoint.notifications(60_000):
+            for notice in endpoint.notifications(timeout=60):
                 if notice.sender not in peers:
-                    met = endpoint.accept(5_000)
+                    met = endpoint.accept(timeout=5)
                     assert met is not None
                     peers[met.name] = met
                 peer = peers[notice.sender]

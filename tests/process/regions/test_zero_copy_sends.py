@@ -12,11 +12,11 @@ pytestmark = pytest.mark.process
 MESSAGE_BYTES = 64 << 10
 
 
-def test_spliced_pages_keep_their_content_with_reuse_pages(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_spliced_pages_keep_their_content(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WEFT_TRANSPORT", "tcp")
     content = content_of(64 * MIB)
     pipes = {offset: os.pipe() for offset in range(0, len(content), 4 * MIB)}
-    with pool.cluster.region("sent", size=len(content)).attach("exclusive", local="16MiB", reuse_pages=True) as memory:
+    with pool.cluster.region("sent", size=len(content)).attach("exclusive", local="16MiB") as memory:
         memory.write(0, content)
         array = memory.numpy()
         for offset, (_, writer) in pipes.items():

@@ -26,7 +26,7 @@ from weft.model.errors import Busy, Closed, Failed, TimedOut
 PARTNER = Path(__file__).parents[1] / "programs" / "partner.py"
 SLICE = 1 << 20
 WRITERS = 4
-TIMEOUT_MS = 500
+TIMEOUT_S = 0.5
 # What a busy machine may add to a deadline.
 SLACK_S = 4.0
 
@@ -46,10 +46,10 @@ print("loading", flush=True)
 data, place = bytes([number]) * (1 << 20), number << 20
 while True:
     try:
-        peer.write_now(advert, data, offset=place, timeout_ms=2_000)
+        peer.write_now(advert, data, offset=place, timeout=2)
         places = [place + (part << 18) for part in range(4)]
-        posted = [peer.write(advert, data[:1 << 18], offset=at, timeout_ms=2_000) for at in places]
-        peer.writev_now([(advert, place + step, data[:4096]) for step in range(0, 1 << 20, 1 << 16)], timeout_ms=2_000)
+        posted = [peer.write(advert, data[:1 << 18], offset=at, timeout=2) for at in places]
+        peer.writev_now([(advert, place + step, data[:4096]) for step in range(0, 1 << 20, 1 << 16)], timeout=2)
         for one in posted:
             one.wait()
     except Failed:
@@ -96,24 +96,24 @@ class Load:
             return False
         finally:
             took = time.monotonic() - started
-            if took > TIMEOUT_MS / 1_000 + SLACK_S:
-                self.wrong.append(f"{took:.1f} s with a deadline of {TIMEOUT_MS} ms")
+            if took > TIMEOUT_S + SLACK_S:
+                self.wrong.append(f"{took:.1f} s with a deadline of {TIMEOUT_S} s")
         self.done += 1
         return True
 
     def _write(self, form: int, data: bytes, place: int) -> object:
         if form == 0:
-            return self.peer.write_now(self.advert, data, offset=place, timeout_ms=TIMEOUT_MS)
+            return self.peer.write_now(self.advert, data, offset=place, timeout=TIMEOUT_S)
         if form == 1:
-            return self.peer.write(self.advert, data, offset=place, timeout_ms=TIMEOUT_MS).wait()
+            return self.peer.write(self.advert, data, offset=place, timeout=TIMEOUT_S).wait()
         half = len(data) // 2
         parts = [(self.advert, place + at, part) for at, part in ((0, data[:half]), (half, data[half:])) if part]
-        return self.peer.writev(parts, timeout_ms=TIMEOUT_MS).wait()
+        return self.peer.writev(parts, timeout=TIMEOUT_S).wait()
 
     def _read(self, form: int, into: memoryview, place: int) -> object:
         if form == 0:
-            return self.peer.read_now(self.advert, into, offset=place, timeout_ms=TIMEOUT_MS)
-        return self.peer.read(self.advert, into, offset=place, timeout_ms=TIMEOUT_MS).wait()
+            return self.peer.read_now(self.advert, into, offset=place, timeout=TIMEOUT_S)
+        return self.peer.read(self.advert, into, offset=place, timeout=TIMEOUT_S).wait()
 
     def _run(self, number: int, chance: random.Random) -> None:
         place, into = number * SLICE, memoryview(bytearray(SLICE))
@@ -128,7 +128,7 @@ class Load:
     def end(self) -> None:
         self._stop.set()
         for thread in self._threads:
-            thread.join(TIMEOUT_MS / 1_000 + 2 * SLACK_S)
+            thread.join(TIMEOUT_S + 2 * SLACK_S)
         assert not any(thread.is_alive() for thread in self._threads), "a transfer exceeded its deadline"
         assert not self.wrong, self.wrong[:5]
 
@@ -225,12 +225,12 @@ from weft.dataplane.endpoint import Endpoint
 from weft.model.errors import Failed
 with Endpoint.listen(secret=b"tests", name="mirror", transport=sys.argv[1]) as endpoint:
     print("mirror", endpoint.metadata.hex(), flush=True)
-    peer = endpoint.accept(30_000)
+    peer = endpoint.accept(timeout=30)
     while True:
         buffer = bytearray(1 << 18)
         try:
-            length = peer.recv(buffer, tag=1, timeout_ms=300).wait()
-            peer.send(memoryview(buffer)[:length], tag=2, timeout_ms=300).wait()
+            length = peer.recv(buffer, tag=1, timeout=0.3).wait()
+            peer.send(memoryview(buffer)[:length], tag=2, timeout=0.3).wait()
         except Failed:
             pass
 """
@@ -262,10 +262,10 @@ def test_stopped_peer_echoes_messages_whole_and_in_order(crew: Crew, chance: ran
                     break
                 assert time.monotonic() < ends + 20, f"only {whole} came back"
                 sent[number] = struct.pack("<Q", number) + chance.randbytes(chance.choice([1, 5_000, 200_000]))
-                back = peer.recv(into, tag=2, timeout_ms=800)
+                back = peer.recv(into, tag=2, timeout=0.8)
                 started = time.monotonic()
                 with contextlib.suppress(Failed):
-                    peer.send(sent[number], tag=1, timeout_ms=400).wait()
+                    peer.send(sent[number], tag=1, timeout=0.4).wait()
                 with contextlib.suppress(Failed):
                     length = back.wait()
                     arrived = struct.unpack_from("<Q", into)[0]

@@ -127,7 +127,7 @@ def test_random_operations_match_local_array(partner: Partner, operations: int) 
                 assert back == data, f"operation {index}"
     wait_for_all()
     partner.peer.notify(b"hash").wait()
-    assert partner.endpoint.notifications(10_000)[0].content == hashlib.sha256(model).digest()
+    assert partner.endpoint.notifications(timeout=10)[0].content == hashlib.sha256(model).digest()
 
 
 def test_transfers_with_stopped_peer_time_out(partner: Partner) -> None:
@@ -135,15 +135,15 @@ def test_transfers_with_stopped_peer_time_out(partner: Partner) -> None:
     partner.peer.read_now(partner.advert, into)
     stop(partner.child)
     started = time.monotonic()
-    transfers = [partner.peer.notify(b"hash", timeout_ms=700), partner.peer.recv(bytearray(10), timeout_ms=700)]
-    transfers += [partner.peer.send(b"x", timeout_ms=700)]
+    transfers = [partner.peer.notify(b"hash", timeout=0.7), partner.peer.recv(bytearray(10), timeout=0.7)]
+    transfers += [partner.peer.send(b"x", timeout=0.7)]
     if partner.peer.transport != "ipc":
-        transfers += [partner.peer.read(partner.advert, bytearray(SIZE), timeout_ms=700) for _ in range(4)]
-        transfers += [partner.peer.write(partner.advert, bytes(SIZE), timeout_ms=700) for _ in range(4)]
+        transfers += [partner.peer.read(partner.advert, bytearray(SIZE), timeout=0.7) for _ in range(4)]
+        transfers += [partner.peer.write(partner.advert, bytes(SIZE), timeout=0.7) for _ in range(4)]
         with pytest.raises(TimedOut):
-            partner.peer.read_now(partner.advert, into, timeout_ms=700)
+            partner.peer.read_now(partner.advert, into, timeout=0.7)
         with pytest.raises(TimedOut):
-            partner.peer.write_now(partner.advert, bytes(SIZE), timeout_ms=700)
+            partner.peer.write_now(partner.advert, bytes(SIZE), timeout=0.7)
     for transfer in transfers:
         with pytest.raises(TimedOut):
             transfer.wait()
@@ -165,7 +165,7 @@ def test_closing_ends_calls_waiting_for_stopped_peer(partner: Partner, given_up:
             lambda: partner.peer.write_now(partner.advert, b"x"),
         ]
     if given_up == "endpoint":
-        calls += [lambda: partner.endpoint.notifications(30_000), lambda: partner.endpoint.accept(30_000)]
+        calls += [lambda: partner.endpoint.notifications(timeout=30), lambda: partner.endpoint.accept(timeout=30)]
     with contextlib.suppress(WeftError):
         calls[0]()
     stop(partner.child)

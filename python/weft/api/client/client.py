@@ -66,13 +66,12 @@ class Client(Operations, Closeable):
         *,
         token: str | None = None,
         timeout: float | None = None,
-        patience_s: float | None = None,
         http: StreamingHttp | None = None,
         clock: SyncClock | None = None,
         chance: Chance | None = None,
     ) -> None:
         self._token = TokenSource(token)
-        self._patience_s = seconds_of(timeout, patience_s, coordinator_api.PATIENCE_S, "timeout")
+        self._patience_s = seconds_of(timeout, coordinator_api.PATIENCE_S, "timeout")
         urls = () if http else config.coordinator_urls(os.environ, url)
         self._url = urls[0] if urls else url
         self._names_one = url is not None and len(urls) <= 1
@@ -91,11 +90,10 @@ class Client(Operations, Closeable):
         *,
         body: Any = None,
         timeout: float | None = None,
-        patience_s: float | None = None,
         **values: Any,
     ) -> Any:
         """Call an HTTP API operation. Raises `BadArgument` for what the route does not take."""
-        patience_s = seconds_of(timeout, patience_s, self._patience_s, "timeout")
+        patience_s = seconds_of(timeout, self._patience_s, "timeout")
         flow = _call_flow(build_call(operation, values, body, self._token.current()), patience_s, self._names_one)
         return run(flow, self._http, self._clock, self._chance)
 
@@ -140,13 +138,12 @@ class AsyncClient(AsyncOperations):
         *,
         token: str | None = None,
         timeout: float | None = None,
-        patience_s: float | None = None,
         http: AsyncStreamingHttp | None = None,
         clock: AsyncClock | None = None,
         chance: Chance | None = None,
     ) -> None:
         self._token = TokenSource(token)
-        self._patience_s = seconds_of(timeout, patience_s, coordinator_api.PATIENCE_S, "timeout")
+        self._patience_s = seconds_of(timeout, coordinator_api.PATIENCE_S, "timeout")
         urls = () if http else config.coordinator_urls(os.environ, url)
         self._url = urls[0] if urls else url
         self._names_one = url is not None and len(urls) <= 1
@@ -165,11 +162,10 @@ class AsyncClient(AsyncOperations):
         *,
         body: Any = None,
         timeout: float | None = None,  # noqa: ASYNC109 - it bounds the retries, as in `Client`.
-        patience_s: float | None = None,
         **values: Any,
     ) -> Any:
         """Call an HTTP API operation. Raises `BadArgument` for what the route does not take."""
-        patience_s = seconds_of(timeout, patience_s, self._patience_s, "timeout")
+        patience_s = seconds_of(timeout, self._patience_s, "timeout")
         flow = _call_flow(build_call(operation, values, body, self._token.current()), patience_s, self._names_one)
         return await run_async(flow, self._http, self._clock, self._chance)
 

@@ -54,9 +54,7 @@ def signature_of(route: Route) -> inspect.Signature:
         parameters.append(kind(field.name, kind.KEYWORD_ONLY, default=default, annotation=field.type))
     if route.method == "GET":
         parameters.append(kind("at_least", kind.KEYWORD_ONLY, default=None, annotation=int | None))
-    parameters += [
-        kind(name, kind.KEYWORD_ONLY, default=None, annotation=float | None) for name in ("timeout", "patience_s")
-    ]
+    parameters.append(kind("timeout", kind.KEYWORD_ONLY, default=None, annotation=float | None))
     return inspect.Signature(parameters, return_annotation=route.reply)
 
 

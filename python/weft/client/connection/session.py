@@ -119,9 +119,6 @@ class Session(Closeable):
         connector.learn(self.endpoint_records())
         return connector
 
-    # Programs written for commit 6c64263 may call this by its earlier name.
-    calls = connector
-
     def endpoint_records(self) -> dict[str, RegisteredEndpoint]:
         """The current endpoint records of all nodes with a TCP address."""
         return self.versioned_endpoint_records()[1]

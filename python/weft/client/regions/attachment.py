@@ -168,9 +168,7 @@ class Attachment:
         # The first writer of a region finds zeros in it.
         return self._memory.arrays(is_new=self._generation == 1)
 
-    def read(
-        self, offset: int, size_bytes: int, *, timeout: float | None = None, timeout_ms: int | None = None
-    ) -> bytes:
+    def read(self, offset: int, size_bytes: int, *, timeout: float | None = None) -> bytes:
         """Return a copy of a byte range. Unlike direct access, this raises an exception instead of SIGBUS.
 
         Args:
@@ -187,15 +185,13 @@ class Attachment:
         ...     list(memory.read(4096, 2))
         [0, 0]
         """
-        return self._memory.read(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
+        return self._memory.read(offset, size_bytes, timeout_ms=timeout_in_ms(timeout))
 
-    def read_into(
-        self, offset: int, buffer: "Buffer", *, timeout: float | None = None, timeout_ms: int | None = None
-    ) -> int:
+    def read_into(self, offset: int, buffer: "Buffer", *, timeout: float | None = None) -> int:
         """Read a range into a buffer; returns the number of bytes."""
-        return self._memory.read_into(offset, buffer, timeout_ms=timeout_in_ms(timeout, timeout_ms))
+        return self._memory.read_into(offset, buffer, timeout_ms=timeout_in_ms(timeout))
 
-    def write(self, offset: int, data: "Buffer", *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
+    def write(self, offset: int, data: "Buffer", *, timeout: float | None = None) -> int:
         """Write bytes into the mapping; returns the byte count. The next `flush` sends them to the lenders.
 
         Args:
@@ -214,7 +210,7 @@ class Attachment:
         ...     memory.write(100, b"abc"), memory.read(100, 3)
         (3, b'abc')
         """
-        return self._memory.write(offset, data, timeout_ms=timeout_in_ms(timeout, timeout_ms))
+        return self._memory.write(offset, data, timeout_ms=timeout_in_ms(timeout))
 
     def prefetch(
         self,
@@ -222,7 +218,6 @@ class Attachment:
         size_bytes: int | None = None,
         *,
         timeout: float | None = None,
-        timeout_ms: int | None = None,
     ) -> int:
         """Load a range into local memory, and return how many of its bytes are resident.
 
@@ -238,9 +233,9 @@ class Attachment:
         ...     memory.prefetch(0, 8192)
         8192
         """
-        return self._memory.prefetch(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
+        return self._memory.prefetch(offset, size_bytes, timeout_ms=timeout_in_ms(timeout))
 
-    def flush(self, *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
+    def flush(self, *, timeout: float | None = None) -> int:
         """Write dirty pages back to their lenders, and return the byte count. The data then outlives this process.
 
         Args:
@@ -256,7 +251,7 @@ class Attachment:
         if self._is_torn:
             self._memory.commit_everywhere()
             self._is_torn = False
-        return flush_with_failover(self._memory, self._lease, timeout_in_ms(timeout, timeout_ms))
+        return flush_with_failover(self._memory, self._lease, timeout_in_ms(timeout))
 
     def forget(self, offset: int = 0, size_bytes: int | None = None) -> int:
         """Evict a range from local memory; returns the number of bytes evicted. No writes are lost.

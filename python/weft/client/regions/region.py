@@ -114,12 +114,12 @@ class Region(FixedAttributes):
         self._info = self._session.ask(self._session.coordinator.region(self.name))
         return self
 
-    def wait_ready(self, timeout_s: float | None = None, *, timeout: float | None = None) -> Self:
+    def wait_ready(self, *, timeout: float | None = None) -> Self:
         """Wait until the lenders have reserved the region's memory. The default `timeout` grows with the region's size.
 
         Raises RegionNotReady with the reason when they could not, and TimedOut.
         """
-        timeout_s = seconds_of(timeout, timeout_s, None, "timeout")
+        timeout_s = seconds_of(timeout, None, "timeout")
         self._info = self._session.ask(self._session.coordinator.ready_region(self.name, timeout_s))
         return self
 
@@ -132,9 +132,7 @@ class Region(FixedAttributes):
         local: int | str | None = None,
         touch_order: bytes | None = None,
         inline_faults: bool = False,
-        reuse_pages: bool = False,  # noqa: ARG002 - released programs pass it.
         fault_timeout: float | None = None,
-        fault_timeout_ms: int | None = None,
         congestion: str | None = None,
     ) -> Attachment:
         """Map the region into this process, waiting until it is ready. It may be larger than local memory.
@@ -153,7 +151,6 @@ class Region(FixedAttributes):
             touch_order: Prefetch in the `touch_order()` of an earlier attachment.
             inline_faults: With `read`, fetch each page on the faulting thread. System calls such as `write(2)` then
                 fail with EFAULT on remote pages, or return a short count.
-            reuse_pages: Ignored. It is accepted for compatibility.
             fault_timeout: How many seconds a fault may wait for a lender. Default: 5.
             congestion: The TCP congestion control algorithm.
 
@@ -179,7 +176,7 @@ class Region(FixedAttributes):
             local_bytes=None if local is None else parse_size(local),
             touch_order=touch_order,
             inline_faults=inline_faults,
-            fault_timeout_ms=milliseconds_of(fault_timeout, fault_timeout_ms, None, "fault_timeout"),
+            fault_timeout_ms=milliseconds_of(fault_timeout, None, "fault_timeout"),
             congestion=congestion,
         )
         attachment = self._attach(mode, mapping, takeover=takeover, salvage=salvage)

@@ -111,7 +111,7 @@ class Member(Closeable):
         """The name of this process in the cluster."""
         return self.endpoint.name
 
-    def peer(self, name: str, *, timeout: float | None = None, timeout_ms: int | None = None) -> Peer:
+    def peer(self, name: str, *, timeout: float | None = None) -> Peer:
         """Return the connection to another node's endpoint. It always uses the best transport available.
 
         Args:
@@ -129,9 +129,9 @@ class Member(Closeable):
         self._note_peer(name)
         if not self._transports.knows(name):
             self._refresh_records()
-        return self._transports.peer(name, timeout_ms=timeout_in_ms(timeout, timeout_ms))
+        return self._transports.peer(name, timeout_ms=timeout_in_ms(timeout))
 
-    def accept(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> Peer | None:
+    def accept(self, *, timeout: float) -> Peer | None:
         """Wait for a node to connect, and return the connection to it.
 
         Args:
@@ -147,7 +147,7 @@ class Member(Closeable):
         ...     prefill.accept(timeout=10).name
         'decode'
         """
-        return self._transports.accept(required_timeout_in_ms(timeout, timeout_ms), self._look_up_caller)
+        return self._transports.accept(required_timeout_in_ms(timeout), self._look_up_caller)
 
     def transports(self) -> list[TransportReport]:
         """Report each peer's transport, its byte counts, and why faster transports were ruled out.
@@ -158,9 +158,6 @@ class Member(Closeable):
         ['prefill']
         """
         return self._transports.reports()
-
-    # Programs written for commit 6c64263 may call this by its earlier name.
-    ways = transports
 
     def use_rdma(self) -> RdmaRecord:
         """Start using this process's RDMA device, and register it so that peers switch to it. Repeating is harmless.

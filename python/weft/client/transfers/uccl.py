@@ -36,7 +36,7 @@ from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import BadArgument, Closed, WeftError
 from weft.runtime.closing import Closeable
 
-_LASTS_MS: Final = 30 * 365 * 24 * 3_600_000
+_TTL_S: Final = 30 * 365 * 24 * 3_600
 """An item is valid as long as its registration; this lifetime is practically unlimited."""
 _STOP_CHECK_MS: Final = 200
 """How often `accept` checks whether it was stopped."""
@@ -197,7 +197,7 @@ class Endpoint(Closeable):
         while self._accepting:
             left_ms = _STOP_CHECK_MS if until_s is None else round((until_s - time.monotonic()) * 1_000)
             try:
-                peer = self._endpoint.accept(max(0, min(left_ms, _STOP_CHECK_MS)))
+                peer = self._endpoint.accept(timeout=max(0, min(left_ms, _STOP_CHECK_MS)) / 1000)
             except Closed:
                 break
             except WeftError:
@@ -324,7 +324,7 @@ class Endpoint(Closeable):
         if found is None or size <= 0:
             return False, b""
         try:
-            item = pack_item(found.registration.advertise(ptr - found.base, size, lasts_ms=_LASTS_MS), ptr, size)
+            item = pack_item(found.registration.advertise(ptr - found.base, size, ttl=_TTL_S), ptr, size)
         except WeftError, OverflowError:
             return False, b""
         with self._lock:
@@ -366,7 +366,7 @@ class Endpoint(Closeable):
                 with self._lock:
                     self._memory[registration.number] = _Memory(registration, ptr, tensor)
                 made.append(XferDesc(addr=ptr, size=size, mr_id=registration.number))
-                made[-1].advert = registration.advertise(lasts_ms=_LASTS_MS).encode()
+                made[-1].advert = registration.advertise(ttl=_TTL_S).encode()
         except WeftError:
             self.deregister_memory(made)
             raise
@@ -526,7 +526,7 @@ class Endpoint(Closeable):
 
     def send_notification(self, conn_id: int, name: bytes, message: bytes) -> bool:
         """Send a notification of any size."""
-        return self._now(conn_id, lambda peer: peer.notify(name, message, timeout_ms=REQUEST_MS_MAX).wait())
+        return self._now(conn_id, lambda peer: peer.notify(name, message, timeout=REQUEST_MS_MAX / 1000).wait())
 
     def get_notifications(self) -> list[tuple[bytes, bytes]]:
         """Names and messages of the notifications since the last call; empty once the endpoint is closed."""

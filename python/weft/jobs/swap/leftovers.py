@@ -87,5 +87,5 @@ def delete_region(setting: Setting) -> None:
     # Takes half a second, and is seldom needed.
     from weft.client import connect
 
-    with contextlib.suppress(WeftError), connect(setting.coordinator, patience_s=2.0) as cluster:
+    with contextlib.suppress(WeftError), connect(setting.coordinator, timeout=2.0) as cluster:
         cluster.ask(cluster.coordinator.delete_region(setting.region, force=True))
