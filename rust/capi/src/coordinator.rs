@@ -166,12 +166,6 @@ impl Coordinator {
         let _ = self.0.send(&Method::DELETE, path, &[], HEARTBEAT);
     }
 
-    /// Returns `None` if the coordinator's version lacks the route. What the request names must exist.
-    pub fn get_if_supported<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, String> {
-        let answered = self.0.send(&Method::GET, path, &[], REQUEST)?;
-        (answered.1.status() != StatusCode::NOT_FOUND).then(|| read(answered, path)).transpose()
-    }
-
     pub fn create<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, String> {
         read(self.post(path, body, REQUEST)?, path)
     }

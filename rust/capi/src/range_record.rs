@@ -81,15 +81,10 @@ impl Application {
         })
     }
 
-    /// Checks that the coordinator has ranges, and that no running pager has this one's place.
+    /// Checks that no running pager has this one's place.
     pub fn check(&self, coordinator: &Coordinator, range: &SharedRange) -> Result<(), String> {
         let path = format!("/ranges/{}-{}-{}", self.name, self.size_bytes, self.total_nodes);
-        let info: RangeInfo = coordinator.get_if_supported(&path)?.ok_or_else(|| {
-            format!(
-                "the coordinator is older than 0.5.0, and a pager of {} needs it to share pages; upgrade it, or {WITHOUT_SHARING}",
-                env!("CARGO_PKG_VERSION")
-            )
-        })?;
+        let info: RangeInfo = coordinator.get(&path)?;
         range.check_vacant(&info.listing()).map_err(|error| error.to_string())
     }
 }

@@ -20,12 +20,9 @@ impl Timeout {
         clock::now() + self.0
     }
 
-    /// The arguments `timeout`, in seconds, and `timeout_ms`, of which at most one may be given.
-    pub fn either(seconds: Option<&Bound<'_, PyAny>>, older: Option<Self>) -> PyResult<Option<Self>> {
-        let Some(seconds) = seconds else { return Ok(older) };
-        if older.is_some() {
-            return Err(errors::argument("timeout was also given under its older name; pass only timeout="));
-        }
+    /// The public argument `timeout`, in seconds.
+    pub fn of_seconds(seconds: Option<&Bound<'_, PyAny>>) -> PyResult<Option<Self>> {
+        let Some(seconds) = seconds else { return Ok(None) };
         let number = seconds.extract::<f64>().ok().filter(|number| (0.0..SECONDS_MAX).contains(number));
         let number = number.ok_or_else(|| {
             errors::argument(&format!("timeout must be a finite, non-negative number of seconds, not {seconds:?}"))

@@ -206,7 +206,7 @@ impl Peer {
         self.handle.link.transport()
     }
 
-    #[pyo3(signature = (advert, into, *, offset=0, timeout=None, timeout_ms=None))]
+    #[pyo3(signature = (advert, into, *, offset=0, timeout=None))]
     fn read_now(
         &self,
         py: Python<'_>,
@@ -214,12 +214,11 @@ impl Peer {
         into: &Bound<'_, PyAny>,
         #[pyo3(from_py_with = number::offset)] offset: u64,
         timeout: Option<&Bound<'_, PyAny>>,
-        timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
-        self.one_now(py, Direction::Read, advert, offset, into, Timeout::either(timeout, timeout_ms)?)
+        self.one_now(py, Direction::Read, advert, offset, into, Timeout::of_seconds(timeout)?)
     }
 
-    #[pyo3(signature = (advert, data, *, offset=0, timeout=None, timeout_ms=None))]
+    #[pyo3(signature = (advert, data, *, offset=0, timeout=None))]
     fn write_now(
         &self,
         py: Python<'_>,
@@ -227,31 +226,23 @@ impl Peer {
         data: &Bound<'_, PyAny>,
         #[pyo3(from_py_with = number::offset)] offset: u64,
         timeout: Option<&Bound<'_, PyAny>>,
-        timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
-        self.one_now(py, Direction::Write, advert, offset, data, Timeout::either(timeout, timeout_ms)?)
+        self.one_now(py, Direction::Write, advert, offset, data, Timeout::of_seconds(timeout)?)
     }
 
-    #[pyo3(signature = (items, *, timeout=None, timeout_ms=None))]
-    fn readv_now(
-        &self,
-        py: Python<'_>,
-        items: &Bound<'_, PyAny>,
-        timeout: Option<&Bound<'_, PyAny>>,
-        timeout_ms: Option<Timeout>,
-    ) -> PyResult<u64> {
-        self.many_now(py, Direction::Read, items, Timeout::either(timeout, timeout_ms)?)
+    #[pyo3(signature = (items, *, timeout=None))]
+    fn readv_now(&self, py: Python<'_>, items: &Bound<'_, PyAny>, timeout: Option<&Bound<'_, PyAny>>) -> PyResult<u64> {
+        self.many_now(py, Direction::Read, items, Timeout::of_seconds(timeout)?)
     }
 
-    #[pyo3(signature = (items, *, timeout=None, timeout_ms=None))]
+    #[pyo3(signature = (items, *, timeout=None))]
     fn writev_now(
         &self,
         py: Python<'_>,
         items: &Bound<'_, PyAny>,
         timeout: Option<&Bound<'_, PyAny>>,
-        timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
-        self.many_now(py, Direction::Write, items, Timeout::either(timeout, timeout_ms)?)
+        self.many_now(py, Direction::Write, items, Timeout::of_seconds(timeout)?)
     }
 
     /// Begins a read or a write.

@@ -1,17 +1,11 @@
 //! Requests for the blocks of a cache. Each is a message whose topic names the operation.
 //!
 //! ```text
-//! 0 cache u64   8 share u64   16 lasts_ms u64   24 for each block: size u64, key length u16, key
-//! ```
-//!
-//! `share` is how much of the cache this lender may hold, and `lasts_ms` how long stored blocks last, 0 without end.
-//!
-//! A lender that sets [`KNOWS_EPOCHS`] in its reply to `Count` also takes the second form, which has topics of its own:
-//!
-//! ```text
 //! 0 cache u64   8 share u64   16 lasts_ms u64   24 epoch u64   32 flags u64
 //! 40 for each block: size u64, since u64, key length u16, key
 //! ```
+//!
+//! `share` is how much of the cache this lender may hold, and `lasts_ms` how long stored blocks last, 0 without end.
 //!
 //! An *epoch* numbers one list of a cache's lenders. `since` is the epoch from which the key has belonged to this lender
 //! without interruption. A block stored before that may have been replaced elsewhere.
@@ -28,18 +22,19 @@ pub const RESERVED_BLOCKS: u64 = u64::MAX;
 /// In place of a size: another client is fetching the block.
 pub const CLAIMED: u64 = u64::MAX - 1;
 
-/// The tag of a reply to `Count` from a lender that takes requests with an epoch.
-pub const KNOWS_EPOCHS: u64 = 1;
-/// Set in the same tag by a lender that wants a grant before any request but a `Count` of cache 0.
-pub const CHECKS_GRANTS: u64 = 2;
-/// The topic of the message that presents this grant, once for each connection.
+/// The topic of the message with which a client of 0.5.0 begins. It gets [`CACHE_PROBE_TAG`] and
+/// [`CACHE_PROBE_BYTES`] zeros.
+pub const CACHE_PROBE_TOPIC: u64 = 0x5743_4105;
+/// Tells that client to send epochs (1) and a grant (2).
+pub const CACHE_PROBE_TAG: u64 = 1 | 2;
+/// The length of the payload that it expects.
+pub const CACHE_PROBE_BYTES: usize = 56;
+/// The topic of the message that presents a grant, once for each connection and before any request.
 pub const CACHE_GRANT_TOPIC: u64 = 0x5743_4120;
 /// What that grant has in place of a region's id. No region can have this one.
 pub const CACHES_GRANTED: &str = "*caches";
 
-const TOPIC_FIRST: u64 = 0x5743_4100;
-/// Added to the topic of a request that has an epoch.
-const WITH_EPOCH: u64 = 0x10;
+const TOPIC_FIRST: u64 = 0x5743_4110;
 
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,16 +62,14 @@ impl CacheOperation {
     const ALL: [Self; 8] =
         [Self::Find, Self::Get, Self::More, Self::Reserve, Self::Drop, Self::Count, Self::Replace, Self::Retire];
 
-    /// The topic of its messages, in the first form or in the one with an epoch.
-    pub const fn topic(self, has_epoch: bool) -> u64 {
-        TOPIC_FIRST + self as u64 + if has_epoch { WITH_EPOCH } else { 0 }
+    /// The topic of its messages.
+    pub const fn topic(self) -> u64 {
+        TOPIC_FIRST + self as u64
     }
 
-    /// The operation that a topic names, and whether the request has an epoch.
-    pub fn of_topic(topic: u64) -> Option<(Self, bool)> {
-        let number = topic.checked_sub(TOPIC_FIRST)?;
-        let operation = Self::ALL.get(usize::try_from(number & !WITH_EPOCH).ok()?)?;
-        Some((*operation, number & WITH_EPOCH != 0))
+    /// The operation that a topic names.
+    pub fn of_topic(topic: u64) -> Option<Self> {
+        Self::ALL.get(usize::try_from(topic.checked_sub(TOPIC_FIRST)?).ok()?).copied()
     }
 }
 
@@ -130,18 +123,15 @@ impl CacheHead {
     }
 
     /// The payload of a request for these blocks.
-    pub fn encode<'a>(self, has_epoch: bool, blocks: impl Iterator<Item = BlockName<'a>>) -> Vec<u8> {
+    pub fn encode<'a>(self, blocks: impl Iterator<Item = BlockName<'a>>) -> Vec<u8> {
         let mut payload = Vec::with_capacity(40 + 72 * blocks.size_hint().0);
-        let numbers = [self.cache, self.share_bytes, self.lasts_ms, self.epoch, self.flags];
-        for number in &numbers[..if has_epoch { 5 } else { 3 }] {
+        for number in [self.cache, self.share_bytes, self.lasts_ms, self.epoch, self.flags] {
             payload.extend_from_slice(&number.to_le_bytes());
         }
         for BlockName { key, size, since } in blocks {
             assert!(key.len() <= KEY_BYTES_MAX, "the caller has checked the key");
             payload.extend_from_slice(&size.to_le_bytes());
-            if has_epoch {
-                payload.extend_from_slice(&since.to_le_bytes());
-            }
+            payload.extend_from_slice(&since.to_le_bytes());
             payload.extend_from_slice(&(key.len() as u16).to_le_bytes());
             payload.extend_from_slice(key);
         }
@@ -152,13 +142,13 @@ impl CacheHead {
     ///
     /// # Errors
     /// It ends too early, or a key is too long.
-    pub fn decode(payload: &[u8], has_epoch: bool) -> Result<(Self, Vec<BlockName<'_>>), WireError> {
+    pub fn decode(payload: &[u8]) -> Result<(Self, Vec<BlockName<'_>>), WireError> {
         let mut reader = Reader::new(payload, "a block request is truncated");
         let (cache, share_bytes, lasts_ms) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        let (epoch, flags) = if has_epoch { (reader.u64()?, reader.u64()?) } else { (0, 0) };
+        let (epoch, flags) = (reader.u64()?, reader.u64()?);
         let mut blocks = Vec::new();
         while !reader.rest.is_empty() {
-            let (size, since) = (reader.u64()?, if has_epoch { reader.u64()? } else { 0 });
+            let (size, since) = (reader.u64()?, reader.u64()?);
             let length = usize::from(reader.u16()?);
             let key = reader.take(length).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
             let key = key.ok_or(WireError::Payload("a key is too long, or ends after the request"))?;
@@ -174,23 +164,21 @@ mod tests {
 
     #[test]
     fn request_is_read_as_written_and_never_in_part() {
-        for (has_epoch, later, ends) in [(false, 0, [24, 34]), (true, 5, [40, 58])] {
-            let head = CacheHead { cache: 7, share_bytes: 1 << 40, lasts_ms: 3, epoch: later, flags: later };
-            let longest = BlockName { key: &[1; KEY_BYTES_MAX], size: u64::MAX, since: later };
-            let blocks = [BlockName { key: b"", size: 0, since: 0 }, longest];
-            let payload = head.encode(has_epoch, blocks.into_iter());
-            assert_eq!(CacheHead::decode(&payload, has_epoch), Ok((head, blocks.to_vec())));
-            let is_whole = |end: &usize| CacheHead::decode(&payload[..*end], has_epoch).is_ok();
-            assert_eq!((0..payload.len()).filter(is_whole).collect::<Vec<_>>(), ends);
-        }
+        let head = CacheHead { cache: 7, share_bytes: 1 << 40, lasts_ms: 3, epoch: 5, flags: 6 };
+        let longest = BlockName { key: &[1; KEY_BYTES_MAX], size: u64::MAX, since: 4 };
+        let blocks = [BlockName { key: b"", size: 0, since: 0 }, longest];
+        let payload = head.encode(blocks.into_iter());
+        assert_eq!(CacheHead::decode(&payload), Ok((head, blocks.to_vec())));
+        let is_whole = |end: &usize| CacheHead::decode(&payload[..*end]).is_ok();
+        assert_eq!((0..payload.len()).filter(is_whole).collect::<Vec<_>>(), [40, 58]);
     }
 
     #[test]
-    fn topics_of_both_forms_name_their_operation() {
-        assert_eq!(CacheOperation::Count.topic(false), 0x5743_4105);
-        for (operation, has_epoch) in CacheOperation::ALL.into_iter().flat_map(|one| [(one, false), (one, true)]) {
-            assert_eq!(CacheOperation::of_topic(operation.topic(has_epoch)), Some((operation, has_epoch)));
+    fn topics_name_their_operation() {
+        assert_eq!(CacheOperation::Count.topic(), 0x5743_4115);
+        for operation in CacheOperation::ALL {
+            assert_eq!(CacheOperation::of_topic(operation.topic()), Some(operation));
         }
-        assert_eq!(CacheOperation::of_topic(TOPIC_FIRST + 2 * WITH_EPOCH), None);
+        assert_eq!([CACHE_PROBE_TOPIC, CACHE_GRANT_TOPIC].map(CacheOperation::of_topic), [None, None]);
     }
 }

@@ -12,7 +12,7 @@
 //! whole handshake, then closes the connection and keeps no state.
 //!
 //! The `offset` of the client's last hello names the features that it supports, one bit each, and that of the final
-//! reply those of them that the server supports too. Earlier versions send zero there, and ignore what they receive.
+//! reply those of them that the server supports too.
 //!
 //! A client that encrypts with the certificates derived from the secret first sends a hello with tag 4 and no payload. TLS
 //! follows at once, and the handshake runs inside it.
@@ -26,16 +26,14 @@ use crate::{NAME_BYTES_MAX, Reader, WireError};
 pub const FEATURE_COMPRESSION: u64 = 1;
 /// Everything after the handshake travels in records with a [checksum](crate::ChecksummedHead). Not used under TLS.
 pub const FEATURE_CHECKSUMS: u64 = 2;
-/// This side can connect again with TLS when its cluster turns encryption on, and presents a grant for caches.
-pub const FEATURE_ENCRYPTION: u64 = 4;
-/// Writes may have [`crate::Flags::FILL`].
-pub const FEATURE_FILL: u64 = 8;
+/// Every peer can encrypt (4) and fill (8). Peers of 0.5.0 test these bits.
+pub const FEATURES_ALWAYS: u64 = 4 | 8;
 /// After the handshake, the connection carries the packets of a shared range in both directions, instead of requests.
 pub const FEATURE_DUPLEX: u64 = 16;
 
 /// How the explanation of a `tls_mismatch` begins if the client should connect again with derived certificates.
 pub const ENCRYPTION_REQUIRED: &str = "the cluster is encrypted";
-/// Asks a server for the connected peers that lack [`FEATURE_ENCRYPTION`]. The answer has a name on each line.
+/// `weft encryption on` of 0.5.0 asks for the peers that cannot encrypt. The answer is always empty.
 pub const UNENCRYPTED_PEERS_TOPIC: u64 = 0x5745_4e00;
 
 /// The Ed25519 key of a `role` in the derived certificates for `name`.

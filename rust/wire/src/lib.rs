@@ -28,8 +28,8 @@ mod wire_error;
 
 pub use advert::{Advert, ExtentName};
 pub use cache_request::{
-    BLOCKS_MOVED_MAX, BlockName, CACHE_GRANT_TOPIC, CACHES_GRANTED, CHECKS_GRANTS, CLAIMED, CacheHead, CacheOperation,
-    KEY_BYTES_MAX, KNOWS_EPOCHS, RESERVED_BLOCKS,
+    BLOCKS_MOVED_MAX, BlockName, CACHE_GRANT_TOPIC, CACHE_PROBE_BYTES, CACHE_PROBE_TAG, CACHE_PROBE_TOPIC,
+    CACHES_GRANTED, CLAIMED, CacheHead, CacheOperation, KEY_BYTES_MAX, RESERVED_BLOCKS,
 };
 pub use checksummed_record::ChecksummedHead;
 pub use code::{Code, Refusal};
@@ -39,7 +39,7 @@ pub use forwarding::{FORWARDING_TOPIC, Forwarding};
 pub use grant::{Grant, GrantError, Mode, Rights, grant_key, http_token};
 pub use handshake::{
     ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX,
-    FEATURE_ENCRYPTION, FEATURE_FILL, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket, tls_seed,
+    FEATURES_ALWAYS, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket, tls_seed,
 };
 pub use header::{Flags, HEADER_BYTES, Header, Kind, MAGIC};
 pub use item::{ITEM_BYTES, Item};

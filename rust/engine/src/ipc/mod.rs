@@ -59,5 +59,4 @@ const REFUSED: u8 = 1;
 /// the buffer's offset in the descriptor u64, which is meaningless without a descriptor.
 const GRANTED_BYTES: usize = 42;
 /// The index with which a client attaches GPU memory. The grant is then followed by a [`weft_cuda::SharedMemory`].
-/// Owners of earlier versions have no such extent, and refuse.
 const GPU_INDEX: u32 = 0x0047_5055;

@@ -1,7 +1,7 @@
 //! Each frame between two endpoints in turn is lost, delayed, cut, truncated, duplicated or damaged. Every transfer
 //! must end by its deadline, completed ones must be correct, and afterwards everything must work as before.
 //!
-//! The network is a proxy that knows frames, so the endpoints send no checksummed records, as with earlier versions. With
+//! The network is a proxy that knows frames, so the endpoints send no checksummed records. With
 //! records, every such fault but a delay ends the connection; `protection.rs` of the transport tests that.
 
 use std::io::{Read, Write};

@@ -19,7 +19,7 @@ use crate::region::client::RegionClient;
 use crate::region::exchange::{Failures, Policy};
 use crate::region::heat::ExtentHeat;
 use crate::region::replicas::Placement;
-use crate::region::requests::{Division, ExtentRequests, Gatherer, Operation, Pattern, Request};
+use crate::region::requests::{Division, ExtentRequests, Gatherer, Operation, Request};
 use crate::{ConnectOptions, Identity, LenderError, RegionSpec, TransportError, Upgrade};
 
 /// From this size on, a read of a sealed array uses all replicas.
@@ -228,7 +228,7 @@ impl ArrayChannel {
         (start, length): (u64, u64),
         pattern: [u8; 8],
     ) -> Result<(), ArrayError> {
-        let operation = Operation::Fill(Arc::new(Pattern::new(pattern)));
+        let operation = Operation::Fill(pattern);
         self.store(access, &Transfer { operation, selection, start, length, memory: None })
     }
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{
-    BLOCKS_MOVED_MAX, BlockName, CACHE_GRANT_TOPIC, CACHES_GRANTED, CHECKS_GRANTS, CacheHead, CacheOperation, Grant,
-    Header, KNOWS_EPOCHS, Kind, Mode, PAYLOAD_BYTES_MAX, RESERVED_BLOCKS, Rights, WireError,
+    BLOCKS_MOVED_MAX, BlockName, CACHE_GRANT_TOPIC, CACHES_GRANTED, CacheHead, CacheOperation, Grant, Header, Kind,
+    Mode, PAYLOAD_BYTES_MAX, RESERVED_BLOCKS, Rights, WireError,
 };
 
 use crate::{Identity, Lane, Reply, Request, TcpLane, TransportError, ask, parts, question};
@@ -31,8 +31,6 @@ pub struct Wanted<'a> {
 pub struct Call<'a> {
     pub lane: &'a mut TcpLane,
     pub head: CacheHead,
-    /// Whether the lender takes requests with an epoch.
-    pub knows_epochs: bool,
     /// It grows with the bytes that are moved.
     pub deadline: Instant,
     pub bytes_per_s: f64,
@@ -40,19 +38,9 @@ pub struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Learns whether the lender takes requests with an epoch, and presents a grant if it wants one.
-    pub fn probe(&mut self, identity: &Identity) -> Result<(), TransportError> {
-        let mut counts = [0; 8 * 7];
-        let into = [Span::of(&mut counts)];
-        // The cache with id 0 is never retired.
-        let head = std::mem::take(&mut self.head);
-        let reply = self.ask(CacheOperation::Count, &[], &into)?;
-        (self.head, self.knows_epochs) = (head, reply.header.tag & KNOWS_EPOCHS != 0);
-        self.receive(reply, &into)?;
-        if reply.header.tag & CHECKS_GRANTS != 0 {
-            ask(self.lane, CACHE_GRANT_TOPIC, Span::of_const(&grant_of(identity)), 0, self.deadline)?;
-        }
-        Ok(())
+    /// Presents the grant, which a new connection must do first.
+    pub fn present_grant(&mut self, identity: &Identity) -> Result<(), TransportError> {
+        ask(self.lane, CACHE_GRANT_TOPIC, Span::of_const(&grant_of(identity)), 0, self.deadline).map(drop)
     }
 
     pub fn counts(&mut self) -> Result<Vec<u64>, TransportError> {
@@ -63,12 +51,9 @@ impl Call<'_> {
         Ok(answer.as_chunks().0.iter().map(|number| u64::from_le_bytes(*number)).chain([reply.header.offset]).collect())
     }
 
-    /// Has the lender refuse later requests for this cache. Returns `false` if its version cannot.
-    pub fn retire(&mut self) -> Result<bool, TransportError> {
-        if self.knows_epochs {
-            self.numbers(CacheOperation::Retire, &[], 0)?;
-        }
-        Ok(self.knows_epochs)
+    /// Has the lender refuse later requests for this cache.
+    pub fn retire(&mut self) -> Result<(), TransportError> {
+        self.numbers(CacheOperation::Retire, &[], 0).map(drop)
     }
 
     pub fn sizes(
@@ -112,10 +97,7 @@ impl Call<'_> {
     /// Stores blocks. Only with `replaces` does it send those that the lender has.
     pub fn put(&mut self, blocks: &[Wanted<'_>], replaces: bool) -> Result<Vec<bool>, TransportError> {
         let blocks = last_request(blocks);
-        if replaces && !self.knows_epochs {
-            self.sizes(CacheOperation::Drop, blocks)?;
-        }
-        let operation = if replaces && self.knows_epochs { CacheOperation::Replace } else { CacheOperation::Reserve };
+        let operation = if replaces { CacheOperation::Replace } else { CacheOperation::Reserve };
         let reply = self.ask(operation, blocks, &[])?;
         self.receive(reply, &[])?;
         let (spans, bytes) = self.marked(blocks, reply.header.tag);
@@ -136,8 +118,8 @@ impl Call<'_> {
         into: &[Span],
     ) -> Result<Reply, TransportError> {
         let names = blocks.iter().map(|one| BlockName { key: one.key, size: one.span.len() as u64, since: one.since });
-        let payload = self.head.encode(self.knows_epochs, names);
-        let header = question(operation.topic(self.knows_epochs), payload.len());
+        let payload = self.head.encode(names);
+        let header = question(operation.topic(), payload.len());
         self.lane.post(Request { header, ranges: &[], payload: &[Span::of_const(&payload)] }, self.deadline)?;
         self.lane.begin(into, self.deadline)
     }

@@ -68,8 +68,7 @@ pub struct KeyedSpan<'a> {
 
 /// The connections to a lender, and how it has behaved. They outlast changes of its weight.
 struct Contact {
-    /// Each with whether the lender takes requests with an epoch.
-    idle: Vec<(TcpLane, bool)>,
+    idle: Vec<TcpLane>,
     rests_until: Option<Instant>,
     bytes_per_s: f64,
     /// The code and the message of the last error, until a request succeeds.
@@ -179,7 +178,7 @@ impl CacheClient {
     /// Has the lenders refuse further requests for the cache's id, from every client. Returns whether all of them do.
     pub fn retire(&self) -> bool {
         let (lenders, mode) = (self.lenders(), Mode { is_patient: true, ..Mode::default() });
-        let retire = |home| self.call(&lenders, home, mode, |call| call.retire()) == Some(true);
+        let retire = |home| self.call(&lenders, home, mode, |call| call.retire()).is_some();
         self.workers.map(lenders.homes.iter().collect(), retire).into_iter().all(|has_retired| has_retired)
     }
 
@@ -255,18 +254,13 @@ impl CacheClient {
             places.iter_mut().flatten().for_each(|place| place.since = u64::MAX);
         }
         let mut results = self.at_lenders(&lenders, at_homes(blocks, &places), Mode::with(flags), &step);
-        // A lender of an earlier version cannot tell which of its blocks may have been replaced.
-        let if_immutable = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| {
-            if call.knows_epochs { step(call, blocks) } else { Ok(vec![T::default(); blocks.len()]) }
-        };
         for round in (0..EARLIER_HOMES_MAX).filter(|_| !is_strict) {
             let missed = at_earlier_homes(blocks, &places, round).zip(&results);
             let missed: Vec<_> = missed.map(|(wanted, result)| wanted.filter(|_| *result == T::default())).collect();
             if missed.iter().all(Option::is_none) {
                 break;
             }
-            let found =
-                self.at_lenders(&lenders, missed, Mode::with(flags | CacheHead::UNCOUNTED_MISSES), &if_immutable);
+            let found = self.at_lenders(&lenders, missed, Mode::with(flags | CacheHead::UNCOUNTED_MISSES), &step);
             results.iter_mut().zip(found).filter(|(_, one)| *one != T::default()).for_each(|(old, one)| *old = one);
         }
         results
@@ -355,18 +349,17 @@ impl CacheClient {
         };
         let (cache, epoch, Mode { lasts_ms, flags, .. }) = (lenders.cache, lenders.placement.epoch(), mode);
         let head = CacheHead { cache, share_bytes: home.lender.share_bytes, lasts_ms, epoch, flags };
-        let over = |mut lane: TcpLane, known: Option<bool>| {
-            let (knows_epochs, deadline) = (known == Some(true), began + patience);
-            let mut call = Call { lane: &mut lane, head, knows_epochs, deadline, bytes_per_s, moved_bytes: 0 };
-            if known.is_none() {
-                call.probe(&self.identity)?;
+        let over = |mut lane: TcpLane, is_new: bool| {
+            let mut call = Call { lane: &mut lane, head, deadline: began + patience, bytes_per_s, moved_bytes: 0 };
+            if is_new {
+                call.present_grant(&self.identity)?;
             }
-            let (result, moved_bytes, knows_epochs) = (request(&mut call)?, call.moved_bytes, call.knows_epochs);
-            Ok((result, moved_bytes, (lane, knows_epochs)))
+            let (result, moved_bytes) = (request(&mut call)?, call.moved_bytes);
+            Ok((result, moved_bytes, lane))
         };
-        let anew = || over(self.new_lane(home, patience.saturating_sub(clock::since(began)))?, None);
+        let anew = || over(self.new_lane(home, patience.saturating_sub(clock::since(began)))?, true);
         // The lender may have closed an idle connection, or was restarted.
-        let outcome = match idle.map(|(lane, knows_epochs)| over(lane, Some(knows_epochs))) {
+        let outcome = match idle.map(|lane| over(lane, false)) {
             Some(Err(error)) if !is_outdated(&error) && clock::since(began) < patience => anew(),
             tried => tried.unwrap_or_else(anew),
         };

@@ -13,8 +13,7 @@ use weft_sys::clock;
 use weft_sys::memory::{Span, Spans};
 use weft_sys::socket::Wait;
 use weft_wire::{
-    BLOCKS_MOVED_MAX, BlockName, CHECKS_GRANTS, CacheHead, CacheOperation, Code, Header, KNOWS_EPOCHS, Kind,
-    PAYLOAD_BYTES_MAX, Refusal,
+    BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, Code, Header, Kind, PAYLOAD_BYTES_MAX, Refusal,
 };
 
 use super::index::{Caches, Reserved};
@@ -55,15 +54,11 @@ impl CacheSession {
     pub fn answer(
         &mut self,
         caches: &Arc<Caches>,
-        (operation, has_epoch): (CacheOperation, bool),
-        is_granted: bool,
+        operation: CacheOperation,
         request: u64,
         payload: &[u8],
     ) -> Result<Answer, Refusal> {
-        let (head, names) = CacheHead::decode(payload, has_epoch)?;
-        if !is_granted && (operation, head) != (CacheOperation::Count, CacheHead::default()) {
-            return Err(Refusal::new(Code::GrantForged, "caches need a grant, which requires the cluster's secret"));
-        }
+        let (head, names) = CacheHead::decode(payload)?;
         if operation != CacheOperation::More || self.found.is_empty() {
             *self = Self::default();
             caches.admit(head)?;
@@ -90,10 +85,9 @@ impl CacheSession {
             CacheOperation::Drop => names.iter().for_each(|name| add_size(caches.remove(head.cache, name.key))),
             CacheOperation::Count => {
                 let counts = caches.counts().remove(&head.cache).unwrap_or_default();
-                // Earlier clients take exactly these.
                 let [first @ .., source_bytes] = counts.to_array();
                 body.extend(first.into_iter().flat_map(u64::to_le_bytes));
-                (reply.tag, reply.offset) = (KNOWS_EPOCHS | CHECKS_GRANTS, source_bytes);
+                reply.offset = source_bytes;
             }
             CacheOperation::Retire => caches.retire(head.cache),
             CacheOperation::Reserve | CacheOperation::Replace => {

@@ -73,8 +73,8 @@ impl LinkRequest for Sent {
         self.home
     }
 
-    fn submission(merged: &[Self], id: u64, handle: u64, homes: &Homes, features: u64) -> Submission {
-        merged[0].request.submission(id, handle, homes, features)
+    fn submission(merged: &[Self], id: u64, handle: u64, homes: &Homes) -> Submission {
+        merged[0].request.submission(id, handle, homes)
     }
 
     fn reply(_: &[Self], _: Header, body: Vec<u8>, _: &str) -> Result<Vec<u8>, TransportError> {

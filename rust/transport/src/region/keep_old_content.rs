@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_sys::clock::halfway;
-use weft_wire::{Code, Range, STRIPE_BYTES, Unflushed};
+use weft_wire::{Range, STRIPE_BYTES, Unflushed};
 
 use crate::region::batch::Batch;
 use crate::region::client::RegionClient;
@@ -90,10 +90,8 @@ impl UnflushedWrites {
     ) -> Result<(), Vec<LenderError>> {
         let homes = Arc::clone(client.homes());
         let new = extents.filter(|extent| !self.begun.contains(&replica(&homes, *extent)));
-        let mut told = tell(client, Unflushed::Begin, by_lender(&homes, new), deadline);
+        let told = tell(client, Unflushed::Begin, by_lender(&homes, new), deadline);
         self.begun.extend(told.extents().map(|extent| replica(&homes, extent)));
-        // An earlier version does not know whether a flush was interrupted; it takes the pages all the same.
-        told.errors.retain(|error| error.code != Code::NotSupported.name());
         without_errors(told.errors)
     }
 
@@ -145,19 +143,18 @@ impl UnflushedWrites {
     }
 }
 
-/// Whether a lender of the region reports that an earlier writer was stopped in the middle of a flush. Lenders of
-/// earlier versions do not know. `replicas` are the homes of each extent that have its content: one of them has to answer.
+/// Whether a lender of the region reports that an earlier writer was stopped in the middle of a flush.
+/// `replicas` are the homes of each extent that have its content: one of them has to answer.
 pub(crate) fn is_torn<'a>(
     client: &mut RegionClient,
     mut replicas: impl Iterator<Item = &'a [usize]> + Clone,
     deadline: Instant,
 ) -> Result<bool, LenderError> {
     let homes = Arc::clone(client.homes());
-    let mut told = tell(client, Unflushed::Ask, by_lender(&homes, replicas.clone().flatten().copied()), deadline);
+    let told = tell(client, Unflushed::Ask, by_lender(&homes, replicas.clone().flatten().copied()), deadline);
     if told.answers.iter().any(|(_, _, is_torn)| *is_torn) {
         return Ok(true);
     }
-    told.errors.retain(|error| error.code != Code::NotSupported.name());
     let error_of = |home: &usize| told.errors.iter().find(|error| *error.node == *homes.name_of(*home));
     let unknown = replicas.find(|replicas| replicas.iter().all(|home| error_of(home).is_some()));
     unknown.and_then(|replicas| error_of(replicas.last()?)).map_or(Ok(false), |error| Err(error.clone()))

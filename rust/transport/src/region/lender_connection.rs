@@ -37,8 +37,6 @@ pub(crate) struct LenderConnection {
     version: u64,
     address: std::net::SocketAddr,
     pub upgrade: Option<Arc<dyn Upgrade>>,
-    /// What both sides support.
-    pub features: u64,
     /// The shortest of the handshake.
     pub round_trip: Duration,
 }
@@ -53,7 +51,7 @@ impl LenderConnection {
         let (address, upgrade) = homes.endpoint(lender)?;
         let connect = || {
             let tcp = TcpLane::connect(address, name, &homes.identity, &homes.options.until(deadline, name)?)?;
-            let (met, features) = (tcp.peer().incarnation, tcp.features);
+            let met = tcp.peer().incarnation;
             let round_trip = send_progress(&tcp.connection.stream).map_or(Duration::ZERO, |progress| progress.rtt_min);
             let mut lane = match &upgrade {
                 Some(upgrade) => upgrade.drive(tcp, deadline)?,
@@ -66,17 +64,17 @@ impl LenderConnection {
                 lane.submit(Submission::owning(number as u64, header, payload));
             }
             let handles = await_handles(lane.as_mut(), name, deadline)?;
-            Ok((lane, handles, features, round_trip))
+            Ok((lane, handles, round_trip))
         };
         let keyring = &homes.identity.keyring;
-        let (lane, handles, features, round_trip) = match connect() {
+        let (lane, handles, round_trip) = match connect() {
             Err(TransportError::WrongSecret { .. }) if keyring.is_rotated() => Err(LenderError::locked_out(name)),
             Ok((_, handles, ..)) if keyring.is_rotated() && refuses_signature(&handles) => {
                 Err(LenderError::locked_out(name))
             }
             connected => connected.map_err(|error| LenderError::new(&error, name)),
         }?;
-        Ok(Self { lane, handles, version, address, upgrade, features, round_trip })
+        Ok(Self { lane, handles, version, address, upgrade, round_trip })
     }
 
     /// The handle of one of the lender's extents.

@@ -50,8 +50,8 @@ pub(super) trait LinkRequest: Clone {
         None
     }
 
-    /// The frame for these requests, on a connection with these `features`.
-    fn submission(merged: &[Self], id: u64, handle: u64, homes: &Homes, features: u64) -> Submission;
+    /// The frame for these requests.
+    fn submission(merged: &[Self], id: u64, handle: u64, homes: &Homes) -> Submission;
 
     /// What the reply to that frame means for each of them.
     fn reply(merged: &[Self], head: Header, body: Vec<u8>, lender: &str) -> Result<Self::Reply, TransportError>;
@@ -328,7 +328,7 @@ impl<R: LinkRequest> Link<R> {
             match connection.handle(parts[0].extent()) {
                 Ok(handle) => {
                     self.next_request += 1;
-                    let frame = R::submission(parts, self.next_request, handle, &self.homes, connection.features);
+                    let frame = R::submission(parts, self.next_request, handle, &self.homes);
                     connection.lane.submit(frame);
                     self.requests.insert(self.next_request, parts.into());
                 }

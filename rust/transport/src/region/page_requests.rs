@@ -45,7 +45,7 @@ impl LinkRequest for Part {
     }
 
     /// A sparse read of one run, or a vectored read of several single pages.
-    fn submission(parts: &[Self], id: u64, handle: u64, _: &Homes, _: u64) -> Submission {
+    fn submission(parts: &[Self], id: u64, handle: u64, _: &Homes) -> Submission {
         let length = parts.iter().map(|part| part.into.len() as u64).sum();
         let mut header = Header { handle, length, ..Header::new(Kind::Read, 0) };
         let mut ranges = Arc::<[Range]>::default();

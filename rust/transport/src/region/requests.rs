@@ -1,12 +1,11 @@
 //! The requests of flushes and arrays, and how ranges of a region are gathered into them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use weft_sys::memory::{Span, Spans};
-use weft_wire::{FEATURE_FILL, Flags, Header, Kind, RANGES_MAX, Range, STRIPE_BYTES, UnflushedExtents};
+use weft_wire::{Flags, Header, Kind, RANGES_MAX, Range, STRIPE_BYTES, UnflushedExtents};
 
 use crate::region::homes::Homes;
-use crate::region::pacing::REQUEST_BYTES_MAX;
 use crate::region::replicas::RegionRouter;
 use crate::{Payload, Submission, question};
 
@@ -27,25 +26,8 @@ pub(crate) enum Request {
 pub(crate) enum Operation {
     Read,
     Write,
-    Fill(Arc<Pattern>),
-}
-
-/// Eight bytes that repeat from the start of the region on.
-pub(crate) struct Pattern {
-    bytes: [u8; 8],
-    /// What is sent to lenders that cannot fill.
-    repeated: OnceLock<Vec<u8>>,
-}
-
-impl Pattern {
-    pub fn new(bytes: [u8; 8]) -> Self {
-        Self { bytes, repeated: OnceLock::new() }
-    }
-
-    fn content_of(&self, range: &Range) -> Span {
-        let repeated = self.repeated.get_or_init(|| self.bytes.repeat(REQUEST_BYTES_MAX as usize / 8 + 1));
-        Span::of_const(&repeated[range.offset as usize % 8..][..range.length as usize])
-    }
+    /// With eight bytes that repeat from the start of the region on.
+    Fill([u8; 8]),
 }
 
 /// Ranges of one extent, and the memory that they are read into or written from.
@@ -88,8 +70,8 @@ impl Request {
         if let Self::Transfer(Operation::Read | Operation::Write, frame) = self { frame.length } else { 0 }
     }
 
-    /// What is sent on a connection with these `features`. A message carries the newest grant.
-    pub fn submission(&self, id: u64, handle: u64, homes: &Homes, features: u64) -> Submission {
+    /// What is sent. A message carries the newest grant.
+    pub fn submission(&self, id: u64, handle: u64, homes: &Homes) -> Submission {
         let (operation, frame) = match self {
             Self::Transfer(operation, frame) => (operation, frame),
             Self::Ping => return Submission::owning(id, Header::new(Kind::Message, 0), Vec::new()),
@@ -110,12 +92,7 @@ impl Request {
         match operation {
             Operation::Read => (header.kind, into) = (Kind::Read, frame.memory.clone()),
             Operation::Write => payload = Payload::Spans(frame.memory.clone()),
-            Operation::Fill(pattern) if features & FEATURE_FILL != 0 => {
-                (header.flags, header.tag) = (Flags::FILL, u64::from_le_bytes(pattern.bytes));
-            }
-            Operation::Fill(pattern) => {
-                payload = Payload::Spans(frame.ranges.iter().map(|range| pattern.content_of(range)).collect());
-            }
+            Operation::Fill(pattern) => (header.flags, header.tag) = (Flags::FILL, u64::from_le_bytes(*pattern)),
         }
         Submission { id, header, ranges, payload, into }
     }
@@ -196,34 +173,5 @@ impl<'a> Gatherer<'a> {
             all
         };
         self.gathered.into_iter().map(finish).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{ConnectOptions, Identity, gather};
-
-    #[test]
-    fn fill_sends_its_bytes_only_to_a_lender_that_cannot_fill() {
-        let identity = Arc::new(Identity::new([0; 16], b"secret", "borrower", 1));
-        let homes = Homes::new(identity, ConnectOptions::default(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let (word, range) = (*b"abcdefgh", |offset, length| Range { offset, length });
-        for ranges in [vec![range(7, REQUEST_BYTES_MAX)], vec![range(4099, 10), range(0, 1), range(22, 3)]] {
-            let mut frame = Frame::default();
-            ranges.iter().for_each(|range| frame.append(*range, None));
-            let request = Request::Transfer(Operation::Fill(Arc::new(Pattern::new(word))), frame);
-            let offsets = ranges.iter().flat_map(|range| range.offset..range.offset + range.length);
-            let expected: Vec<u8> = offsets.map(|offset| word[offset as usize % 8]).collect();
-
-            let Submission { header, payload, .. } = request.submission(1, 1, &homes, FEATURE_FILL);
-            assert!(header.is_fill() && payload.is_empty());
-            assert_eq!((header.tag.to_le_bytes(), header.length), (word, expected.len() as u64));
-
-            let Submission { header, payload, .. } = request.submission(1, 1, &homes, !FEATURE_FILL);
-            let (mut sent, Payload::Spans(spans)) = (vec![0; payload.len()], payload) else { panic!("no payload") };
-            gather(&spans, 0, Span::of(&mut sent));
-            assert!(!header.is_fill() && header.payload_bytes() == sent.len() as u64 && sent == expected);
-        }
     }
 }

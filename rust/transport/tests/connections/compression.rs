@@ -9,14 +9,14 @@ use weft_wire::{
     ClientHello, ClientProof, Flags, HEADER_BYTES, Header, Hello, Kind, Range, ServerHello, hello_key, open_request,
 };
 
-/// An earlier version's client, written out: it sends what it always sent.
-pub struct EarlierClient(pub TcpStream);
+/// A client that asks for no feature, written out.
+pub struct BareClient(pub TcpStream);
 
-impl EarlierClient {
+impl BareClient {
     pub fn connect(server: &weft_transport::Server) -> Self {
         let mut client = Self(TcpStream::connect(server.address()).expect("it listens"));
         let (key, nonce) = (hello_key(SECRET), [7; 32]);
-        let hello = ClientHello { cluster_id: CLUSTER, nonce, incarnation: 5, name: "earlier".to_owned() };
+        let hello = ClientHello { cluster_id: CLUSTER, nonce, incarnation: 5, name: "bare".to_owned() };
         let (_, answer) =
             client.ask(Header { tag: Hello::Client as u64, ..Header::new(Kind::Hello, 1) }, &hello.encode());
         let proof = ClientProof::prove(&key, &hello, &ServerHello::decode(&answer).expect("a hello"));
@@ -40,7 +40,7 @@ impl EarlierClient {
 }
 
 #[test]
-fn earlier_client_is_answered_as_ever() {
+fn client_without_features_gets_bare_frames() {
     let server = lender();
     let text = b"much alike ".repeat(10_000);
     let grant = grant();
@@ -49,7 +49,7 @@ fn earlier_client_is_answered_as_ever() {
     let range = Range { offset: 0, length: text.len() as u64 };
     writer.write(opened, range, &text, soon()).expect("a good range");
 
-    let mut client = EarlierClient::connect(&server);
+    let mut client = BareClient::connect(&server);
     let (open, payload) = open_request(0, LENDER_LIFE, 1, 1, &grant);
     let (head, _) = client.ask(Header { request: 3, ..open }, &payload);
     let handle = Header::decode(&head).expect("a head").handle;
@@ -81,7 +81,7 @@ fn peers_compress_only_if_both_do() {
 #[test]
 fn compression_without_agreement_ends_the_connection() {
     let server = lender();
-    let mut client = EarlierClient::connect(&server);
+    let mut client = BareClient::connect(&server);
     let ping = Header { flags: Flags::COMPRESSED, ..Header::new(Kind::Message, 3) };
     let (head, detail) = client.ask(ping, &[]);
     assert_eq!(Header::decode(&head).expect("a head").kind, Kind::Refusal);

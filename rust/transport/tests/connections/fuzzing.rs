@@ -12,8 +12,8 @@ use crate::world::*;
 use weft_fuzz::{Random, seeds};
 use weft_transport::{Compression, Lane, TcpLane};
 use weft_wire::{
-    CACHE_GRANT_TOPIC, CacheHead, CacheOperation, ChecksummedHead, ClientHello, ClientProof, FEATURE_CHECKSUMS,
-    HEADER_BYTES, Header, Hello, Kind, ServerHello, UNENCRYPTED_PEERS_TOPIC, encode_opening, hello_key,
+    CACHE_GRANT_TOPIC, CACHE_PROBE_TOPIC, CacheHead, CacheOperation, ChecksummedHead, ClientHello, ClientProof,
+    FEATURE_CHECKSUMS, HEADER_BYTES, Header, Hello, Kind, ServerHello, encode_opening, hello_key,
 };
 
 const SEEDS_BY_DEFAULT: u64 = 400;
@@ -88,15 +88,15 @@ fn handshake_frames() -> Vec<Vec<u8>> {
 fn request_frames() -> Vec<Vec<u8>> {
     let on_extent = |kind| Header { handle: 1, offset: 1 << 20, length: 5000, ..Header::new(kind, 1) };
     let ranges = [0u64, 100, 8192, 4900].map(u64::to_le_bytes).concat();
-    let count = CacheHead::default().encode(true, std::iter::empty());
+    let count = CacheHead::default().encode(std::iter::empty());
     vec![
         frame(tagged(Kind::Open, LENDER_LIFE), &[&encode_opening(1, 1)[..], &grant()].concat()),
         on_extent(Kind::Read).encode().to_vec(),
         [&Header { count: 2, ..on_extent(Kind::Read) }.encode()[..], &ranges].concat(),
         frame(on_extent(Kind::Write), &[7; 5000]),
         frame(tagged(Kind::Message, CACHE_GRANT_TOPIC), &grant()),
-        frame(tagged(Kind::Message, CacheOperation::Count.topic(true)), &count),
-        frame(tagged(Kind::Message, UNENCRYPTED_PEERS_TOPIC), &[]),
+        frame(tagged(Kind::Message, CacheOperation::Count.topic()), &count),
+        frame(tagged(Kind::Message, CACHE_PROBE_TOPIC), &[]),
     ]
 }
 

@@ -6,10 +6,8 @@ use crate::reading::Attachment;
 use crate::tls::{Harm, proxy, proxy_both};
 use crate::world::*;
 use weft_sys::memory::Span;
-use weft_transport::{Identity, Server, TcpLane, ask};
-use weft_wire::{
-    CACHE_GRANT_TOPIC, CACHES_GRANTED, CacheHead, CacheOperation, Grant, UNENCRYPTED_PEERS_TOPIC, hello_key,
-};
+use weft_transport::{Identity, Lane, Request, Server, TcpLane, ask, question};
+use weft_wire::{CACHE_GRANT_TOPIC, CACHES_GRANTED, CacheHead, CacheOperation, Grant, hello_key};
 
 fn requiring(identity: Identity, is_required: bool) -> Identity {
     identity.encryption().set_required(is_required);
@@ -106,22 +104,22 @@ fn caches_take_a_grant_of_their_own() {
     let identity = Identity::new(CLUSTER, SECRET, "program", 1);
     let mut lane = TcpLane::connect(server.address(), "lender", &identity, &options()).unwrap();
     let mut send = |topic, payload: &[u8]| ask(&mut lane, topic, Span::of_const(payload), 100, soon());
-    let count = CacheHead { cache: 7, ..CacheHead::default() }.encode(false, std::iter::empty());
+    let count = CacheHead { cache: 7, ..CacheHead::default() }.encode(std::iter::empty());
     let for_caches = Grant { region_id: CACHES_GRANTED.to_owned(), ..plain_grant() };
     assert_eq!(code(send(CACHE_GRANT_TOPIC, &for_caches.mint(&hello_key(SECRET)))), "grant_forged");
     assert_eq!(code(send(CACHE_GRANT_TOPIC, &grant())), "grant_forged");
-    assert_eq!(code(send(CacheOperation::Count.topic(false), &count)), "grant_forged");
+    assert_eq!(code(send(CacheOperation::Count.topic(), &count)), "grant_forged");
     send(CACHE_GRANT_TOPIC, &mint(&for_caches)).unwrap();
-    send(CacheOperation::Count.topic(false), &count).unwrap();
+    send(CacheOperation::Count.topic(), &count).unwrap();
 }
 
 #[test]
-fn peers_that_cannot_encrypt_are_listed_while_they_are_connected() {
+fn probes_of_0_5_get_the_answers_that_it_expects() {
     let (server, _) = lender_named("lender", false);
     let mut lane = TcpLane::connect(server.address(), "lender", &borrower(), &options()).unwrap();
-    let mut listed = || ask(&mut lane, UNENCRYPTED_PEERS_TOPIC, Span::of_const(&[]), 100, soon()).unwrap();
-    let earlier = crate::fuzzing::authenticated(server.address(), 0);
-    assert_eq!(listed(), b"raw\n");
-    drop(earlier);
-    until(|| listed().is_empty());
+    let (header, payload) = (question(0x5743_4105, 24), [Span::of_const(&[0; 24])]);
+    lane.post(Request { header, ranges: &[], payload: &payload }, soon()).unwrap();
+    let reply = lane.begin(&[Span::of(&mut [0; 56])], soon()).unwrap();
+    assert_eq!((reply.header.tag, reply.bytes()), (3, 56));
+    assert_eq!(ask(&mut lane, 0x5745_4e00, Span::of_const(&[]), 100, soon()).unwrap(), b"");
 }

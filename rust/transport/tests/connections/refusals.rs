@@ -222,7 +222,7 @@ fn large_message_waits_until_stalled_ones_are_closed() {
     let header = Header { tag: 3, length: 8 << 20, ..Header::new(Kind::Message, 0) };
     let stalled: Vec<_> = (0..weft_transport::BUFFERED_BYTES_MAX >> 23)
         .map(|_| {
-            let mut stream = crate::compression::EarlierClient::connect(&server).0;
+            let mut stream = crate::compression::BareClient::connect(&server).0;
             stream.write_all(&header.encode()).unwrap();
             // More than the kernel's buffers hold, so the server has begun to collect it.
             stream.write_all(&vec![7; (8 << 20) - 1]).unwrap();

@@ -24,7 +24,7 @@ fn messages() -> Vec<Vec<u8>> {
         buffer.encode(),
         Item::of(&buffer, 4096, 9).expect("a buffer has an item").encode().to_vec(),
         open_request(1, 2, 3, 4, &grant).1,
-        CacheHead::default().encode(true, [BlockName { key: b"key", size: 1, since: 2 }].into_iter()),
+        CacheHead::default().encode([BlockName { key: b"key", size: 1, since: 2 }].into_iter()),
         ChecksummedHead::of(1, b"content").encode().to_vec(),
         RecordHead { stored: 10, length: 100, codec: Codec::Zstd }.encode().to_vec(),
         Forwarding::Pending(1).encode(),
@@ -59,8 +59,7 @@ fn fuzz_messages() {
         _ = Advert::decode(bytes).map(|advert| advert.region());
         _ = Item::decode(bytes).map(|item| item.advert([1; 16], "a", 1));
         _ = decode_opening(bytes);
-        _ = CacheHead::decode(bytes, true);
-        _ = CacheHead::decode(bytes, false);
+        _ = CacheHead::decode(bytes);
         _ = bytes.first_chunk().map(ChecksummedHead::decode);
         _ = bytes.first_chunk().map(RecordHead::decode);
         _ = Forwarding::decode(bytes);

@@ -20,7 +20,7 @@ use rustls::{AlertDescription, Error};
 use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_sys::socket::{self, Wait};
-use weft_wire::{Code, HEADER_BYTES, Header, Hello, Kind};
+use weft_wire::{HEADER_BYTES, Header, Hello, Kind};
 
 use super::handshake::Handshake;
 use super::records::{CONTENT_BYTES_MAX, Opened, RECORD_BYTES_MAX, Records, alert_for};
@@ -398,9 +398,6 @@ impl TlsStream {
             let length = usize::try_from(header.length).unwrap_or(usize::MAX);
             if header.kind != Kind::Refusal || length > DETAIL_BYTES_MAX {
                 return error;
-            }
-            if self.is_derived && header.tag == Code::BadFrame as u64 {
-                return TlsFault::PeerIsTooOld.into_io();
             }
             if let Some(detail) = bytes.get(HEADER_BYTES..HEADER_BYTES + length) {
                 let said = String::from_utf8_lossy(detail).into_owned();

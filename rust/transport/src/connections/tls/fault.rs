@@ -15,8 +15,6 @@ const ALERT: &str = "it ended TLS with the alert";
 pub enum TlsFault {
     /// The peer uses no TLS, and this side requires it. Holds the peer's explanation, if it gave one.
     PeerIsPlain(String),
-    /// The peer's version cannot use the certificates derived from the secret.
-    PeerIsTooOld,
     /// The peer has certificate files, and this side has none. Holds the peer's explanation.
     PeerHasCertificates(String),
     /// This side rejected the peer's certificate.
@@ -53,7 +51,7 @@ impl TlsFault {
     /// The stable code.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::PeerIsPlain(_) | Self::PeerIsTooOld | Self::PeerHasCertificates(_) => "tls_mismatch",
+            Self::PeerIsPlain(_) | Self::PeerHasCertificates(_) => "tls_mismatch",
             Self::TheirCertificate(_) | Self::OurCertificate(_) => "certificate_refused",
             Self::Damaged(_) => "bad_frame",
         }
@@ -125,9 +123,6 @@ impl fmt::Display for TlsFault {
             }
             Self::PeerIsPlain(said) => write!(f, "does not use TLS, but this process does ({said})"),
             Self::PeerHasCertificates(said) => write!(f, "has certificates, and this process has none ({said})"),
-            Self::PeerIsTooOld => {
-                f.write_str("runs a version of Weft that cannot join an encrypted cluster; upgrade it")
-            }
             Self::TheirCertificate(fault) => write!(f, "presented a certificate that was rejected: {fault}"),
             Self::OurCertificate(fault) => write!(f, "rejected the certificate of this process: {fault}"),
             Self::Damaged(what) => write!(f, "sent invalid TLS data: {what}"),

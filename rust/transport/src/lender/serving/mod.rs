@@ -23,7 +23,6 @@ mod requests;
 mod server;
 mod server_config;
 mod server_state;
-mod unencrypted_peers;
 mod without_rdma;
 
 pub use admitted::{Admit, Admitted};

@@ -8,10 +8,11 @@ use std::sync::{Arc, Weak};
 
 use weft_sys::memory::Spans;
 use weft_wire::{
-    CACHE_GRANT_TOPIC, CacheOperation, ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS,
-    FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_ENCRYPTION, FEATURE_FILL, FORWARDING_TOPIC, Flags, Forwarding, Header,
-    Hello, Kind, PAGE_BYTES, PLUGIN_TOPIC, RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES,
-    STRIPE_DIGEST_TOPIC, ServerHello, UNENCRYPTED_PEERS_TOPIC, Unflushed,
+    CACHE_GRANT_TOPIC, CACHE_PROBE_BYTES, CACHE_PROBE_TAG, CACHE_PROBE_TOPIC, CacheOperation, ClientHello, ClientProof,
+    Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURES_ALWAYS,
+    FORWARDING_TOPIC, Flags, Forwarding, Header, Hello, Kind, PAGE_BYTES, PLUGIN_TOPIC, RESERVED_BLOCKS, Range,
+    Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, ServerHello, UNENCRYPTED_PEERS_TOPIC,
+    Unflushed,
 };
 
 use super::Counters;
@@ -72,8 +73,6 @@ pub struct Session {
     pub is_encrypted: bool,
     /// What both sides support.
     features: u64,
-    /// Lists a peer that cannot encrypt.
-    _unencrypted: Option<Arc<str>>,
     has_cache_grant: bool,
     /// Its unfinished request for blocks.
     pub cache: CacheSession,
@@ -91,7 +90,6 @@ impl Session {
             handles: Vec::new(),
             is_encrypted: false,
             features: 0,
-            _unencrypted: None,
             has_cache_grant: false,
             cache: CacheSession::default(),
             side_channel: None,
@@ -219,15 +217,11 @@ impl Session {
                         "the proof does not match the cluster's secret; give both machines the same WEFT_SECRET",
                     ));
                 }
-                let supported = FEATURE_ENCRYPTION
-                    | FEATURE_FILL
+                let supported = FEATURES_ALWAYS
                     | if shared.duplexes.is_open() { FEATURE_DUPLEX } else { 0 }
                     | if identity.compression == Compression::Off { 0 } else { FEATURE_COMPRESSION }
                     | if identity.has_checksums && !self.is_encrypted { FEATURE_CHECKSUMS } else { 0 };
                 self.features = header.offset & supported;
-                if !self.is_encrypted && !self.has(FEATURE_ENCRYPTION) {
-                    self._unencrypted = Some(shared.unencrypted_peers.add(&client.name));
-                }
                 Counters::add(&shared.counters.connections_corrupted, header.handle);
                 self.stage = Stage::Known(PeerIdentity { name: client.name, incarnation: client.incarnation });
                 Ok(Answer::Frame(
@@ -266,17 +260,19 @@ impl Session {
     fn message(&mut self, shared: &Shared, header: &Header, payload: Vec<u8>) -> Result<Answer, Refusal> {
         let Stage::Known(peer) = &self.stage else { unreachable!("only known peers may send messages") };
         Counters::add(&shared.counters.messages, 1);
-        if let Some((operation, has_epoch)) = CacheOperation::of_topic(header.tag) {
-            // Earlier versions present no grant. An encrypted cluster has none of them, so no peer can pose as one.
-            let needs_grant = self.has(FEATURE_ENCRYPTION) || shared.identity.encryption.is_required();
-            let is_granted = self.has_cache_grant || !needs_grant;
-            return self.cache.answer(
-                shared.store.caches(),
-                (operation, has_epoch),
-                is_granted,
-                header.request,
-                &payload,
-            );
+        if let Some(operation) = CacheOperation::of_topic(header.tag) {
+            if !self.has_cache_grant {
+                return Err(Refusal::new(
+                    Code::GrantForged,
+                    "caches need a grant, which requires the cluster's secret",
+                ));
+            }
+            return self.cache.answer(shared.store.caches(), operation, header.request, &payload);
+        }
+        if header.tag == CACHE_PROBE_TOPIC {
+            let (tag, length) = (CACHE_PROBE_TAG, CACHE_PROBE_BYTES as u64);
+            let reply = Header { tag, length, ..Header::new(Kind::Reply, header.request) };
+            return Ok(Answer::Frame(reply, vec![0; CACHE_PROBE_BYTES]));
         }
         if header.tag == CACHE_GRANT_TOPIC {
             shared.examine_cache_grant(&payload)?;
@@ -284,7 +280,7 @@ impl Session {
             return Ok(Answer::reply(header.request, Vec::new()));
         }
         if header.tag == UNENCRYPTED_PEERS_TOPIC {
-            return Ok(Answer::reply(header.request, shared.unencrypted_peers.answer()));
+            return Ok(Answer::reply(header.request, Vec::new()));
         }
         if let Some(request) = Unflushed::of_topic(header.tag) {
             return Ok(Answer::reply(header.request, shared.answer_writer(request, &payload)?));

@@ -10,7 +10,6 @@ use weft_wire::Refusal;
 use super::Counters;
 use super::buffer_budget::BufferBudget;
 use super::inbox::{Inbox, Message, MessageSink};
-use super::unencrypted_peers::UnencryptedPeers;
 use super::without_rdma::{RESERVED_TOPICS, no_rdma};
 use crate::connections::duplex::DuplexQueue;
 use crate::{Identity, Store};
@@ -23,8 +22,6 @@ pub struct Shared {
     pub store: Store,
     /// Its counters.
     pub counters: Counters,
-    /// Its peers that cannot encrypt.
-    pub unencrypted_peers: UnencryptedPeers,
     /// The messages that are being received, and the answers that are being sent.
     pub buffers: Arc<BufferBudget>,
     /// How many connections were refused because the table was full.
@@ -48,7 +45,6 @@ impl Shared {
             identity,
             store: Store::default(),
             counters: Counters::default(),
-            unencrypted_peers: UnencryptedPeers::default(),
             buffers: Arc::default(),
             turned_away: AtomicU64::new(0),
             inbox: Inbox::default(),
