@@ -8,7 +8,7 @@ import pytest
 
 from tests.agent.local_cluster import MIB, FakeMemory, LocalCluster, local_cluster, until, wait_for_value
 from weft.agent.load import Load
-from weft.api.client.interfaces import Request, Response
+from weft.api.client.interfaces import Request
 from weft.api.heartbeat import PEERS_REPORTED_MAX
 from weft.dataplane import PeerDistance, TransportReport
 
@@ -53,43 +53,3 @@ async def test_heartbeat_reports_load_and_latency(local: LocalCluster) -> None:
         return json.loads(response.body)["stats"]
 
     assert await wait_for_value(stats, lambda seen: seen["latency_ms"] == 0.03) == expected | {"latency_ms": 0.03}
-
-
-def refuse_field(local: LocalCluster, path: str) -> list[Request]:
-    """Have the coordinator refuse a field as an earlier version does; returns the refused requests."""
-    send, refused = local.wire.send, list[Request]()
-    name = path.rpartition(".")[2]
-
-    async def refusing(request: Request, timeout_s: float) -> Response:
-        if f'"{name}"'.encode() not in (request.body or b""):
-            return await send(request, timeout_s)
-        refused.append(request)
-        body = {"error": "there is no such field here", "code": "INVALID_FIELD", "fields": {"field": path}}
-        return Response(status=422, headers={}, body=json.dumps(body | {"temporary": False}).encode())
-
-    local.wire.send = refusing  # type: ignore[method-assign]
-    return refused
-
-
-async def test_stats_are_omitted_for_older_coordinator(local: LocalCluster) -> None:
-    local.load = LOAD
-    refused = refuse_field(local, "observations.stats")
-    node = await local.start("a")
-    assert node.announced
-    assert len(refused) == 1
-
-
-@pytest.mark.parametrize("name", ["torn", "provisional"])
-async def test_marks_of_extents_are_omitted_for_older_coordinator(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(FakeMemory, "torn_extents", lambda memory: dict.fromkeys(memory.held, 7))
-    monkeypatch.setattr(FakeMemory, "provisional_extents", lambda memory: list(memory.held))
-    async with local_cluster() as local:
-        refused = refuse_field(local, f"observations.extents[0].{name}")
-        await local.start("a")
-        await local.ask(local.questions.plan_region("scratch", 4 * MIB))
-
-        async def state() -> str:
-            return str((await local.ask(local.questions.region("scratch"))).state)
-
-        await wait_for_value(state, lambda state: state == "ready")
-        assert len(refused) == 1

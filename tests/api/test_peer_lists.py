@@ -41,7 +41,7 @@ async def test_join_is_news_for_sixteen_nodes(client: ApiClient) -> None:
     assert (await beat(client, "n0", 0))["peers"] is None
 
 
-async def test_only_nodes_of_earlier_versions_are_answered_for_any_endpoint(client: ApiClient) -> None:
+async def test_only_pagers_are_answered_for_any_endpoint(client: ApiClient) -> None:
     await client.ok("POST", "/cluster", {"name": "c"})
     await join(client, *NAMES)
     await beat(client, "n1", 0)

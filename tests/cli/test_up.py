@@ -248,7 +248,7 @@ def test_down_signals_lock_holder(
     assert signals == [(holder, signal.SIGTERM)]
 
 
-def test_down_signals_holder_of_earlier_version(tmp_path: Path, holder: int) -> None:
+def test_down_signals_holder_without_a_record(tmp_path: Path, holder: int) -> None:
     (tmp_path / LOCK_FILE).write_text("")
     assert running_pid(tmp_path) == holder
 

@@ -123,15 +123,14 @@ def after_creating(writer_role, *later):
 
 
 def headers(role, position, cluster="ours"):
-    """Without a role, those of version 0.3."""
+    """Without a role, those of a coordinator that is alone."""
     added = {"weft-role": role, "weft-coordinators": f"{A} {B}", "weft-cluster": cluster} if role else {}
     return {"weft-position": str(position), **added}
 
 
-@pytest.mark.parametrize("writer_role", ["writer", None], ids=["writer", "0.3 writer"])
 @pytest.mark.parametrize("role", ["follower", "isolated"])
-def test_client_reads_its_own_write_from_a_lagging_coordinator(writer_role, role):
-    with after_creating(writer_role, headers(role, CREATED_AT - 1), headers(role, CREATED_AT)) as client:
+def test_client_reads_its_own_write_from_a_lagging_coordinator(role):
+    with after_creating("writer", headers(role, CREATED_AT - 1), headers(role, CREATED_AT)) as client:
         assert client.show_region("x").state == "ready"
 
 

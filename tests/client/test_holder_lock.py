@@ -74,7 +74,7 @@ def test_lock_outlives_logout() -> None:
         lock.release()
 
 
-def test_lock_of_earlier_version_is_found() -> None:
+def test_lock_in_the_last_place_is_found() -> None:
     attachment_id = f"test-{secrets.token_hex(8)}"
     path = holder_lock._paths_of(attachment_id)[-1]
     path.parent.mkdir(mode=0o700, exist_ok=True)

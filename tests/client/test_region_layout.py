@@ -27,7 +27,7 @@ class WaitingSession:
     def ask(self, flow: Any) -> Any:
         self.asked.set()
         self.answered.wait(DEADLINE_S)
-        return FaultsTaken(layout_generation=1, takes_compressed=True)
+        return FaultsTaken(layout_generation=1)
 
 
 def test_forked_child_follows_layout_while_parent_reports() -> None:

@@ -8,7 +8,6 @@ import asyncio
 import io
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from enum import IntEnum
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final, cast
@@ -44,14 +43,6 @@ from weft.testing.process import Process
 
 _RESTART_S: Final = 4.0
 """The supervisor's pause before it starts a process again."""
-
-
-class Version(IntEnum):
-    """What the node of a release does. Coordinators are always current, since an upgrade begins with them."""
-
-    WITHOUT_KEY = 3
-    ADMITTED_BY_NAME = 4
-    CURRENT = 5
 
 
 class MachineHttp:
@@ -92,7 +83,7 @@ class AdministeredMachine(SimulatedMachine):
             seed=str(seed),
         )
         self.directory, self.node_name, self.names = directory, name, [name]
-        self.version, self.runs_coordinator, self.is_up = Version.CURRENT, False, False
+        self.runs_coordinator, self.is_up = False, False
         self.coordinator: Coordinator | None = None
         self._server, self._urls = server, urls
         self._coordinating: Process | None = None
@@ -137,13 +128,12 @@ class AdministeredMachine(SimulatedMachine):
     async def _live(self, process: Process, stop: asyncio.Event) -> None:
         while not stop.is_set():
             keyring = _NodeKeyring(self._env, self)
-            secret = (lambda ring=keyring: ring.find().current) if self.version > Version.WITHOUT_KEY else self._secret
             node = Agent(
                 structs.replace(self._settings(), name=NodeId(self.node_name)),
                 token=None,
                 read_token=lambda: None,
-                keyring=keyring if self.version > Version.WITHOUT_KEY else None,
-                http=self.http(process, secret),
+                keyring=keyring,
+                http=self.http(process, lambda ring=keyring: ring.find().current),
                 listen=self._listener(process),
                 clock=self.clock,
                 chance=process.chance,
@@ -216,9 +206,6 @@ class _NodeKeyring(NodeKeyring):
     def __init__(self, env: dict[str, str], machine: AdministeredMachine) -> None:
         super().__init__(env, machine.node_name, lambda _: None)
         self._machine = machine
-
-    async def machine_key(self) -> str:
-        return await super().machine_key() if self._machine.version > Version.ADMITTED_BY_NAME else ""
 
     def _open(self) -> KeyringKeeper | None:
         keeper = super()._open()

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TextIO
 
-from tests.simulation.administered_machine import AdministeredMachine, Version
+from tests.simulation.administered_machine import AdministeredMachine
 from weft import config
 from weft.api.client.interfaces import Request, Response
 from weft.cli.status import read_status
@@ -128,8 +128,6 @@ class Administration:
             config.keep_secret(machine.directory, first)
             self._new_key(machine)
             machine.runs_coordinator = order < len(self._urls)
-            if not machine.runs_coordinator:
-                machine.version = self.chance.choices(list(Version), (1, 3, 3))[0]
             self._given(machine)
 
     def run(self, steps: int = STEPS) -> Counter[str]:
@@ -142,7 +140,6 @@ class Administration:
             self.replace_key: 1,
             self.rotate: 8,
             self.restart: 1,
-            self.upgrade: 2,
             self.restore_machine: 1,
             self.restore_journal: 1,
             self.check_status: 2,
@@ -229,7 +226,7 @@ class Administration:
             original = self.chance.choice(self.machines)
             copy = self._add()
             shutil.copytree(original.directory, copy.directory)
-            copy.runs_coordinator, copy.version = original.runs_coordinator, original.version
+            copy.runs_coordinator = original.runs_coordinator
             self._given(copy)
             copy.up()
 
@@ -241,10 +238,6 @@ class Administration:
     def restart(self) -> None:
         with self._stopped():
             pass
-
-    def upgrade(self) -> None:
-        with self._stopped(min(self.machines, key=lambda one: one.version)) as machine:
-            machine.version = Version.CURRENT
 
     def restore_machine(self) -> None:
         """Put back the first backup of a data directory."""
@@ -351,10 +344,6 @@ class Administration:
         """Follow the advice of earlier refusals, so that enough rotations get past them."""
         self.network.heal_all()
         self._repair_journal()
-        for machine in self.machines:
-            if machine.version is Version.WITHOUT_KEY:
-                with self._stopped(machine):
-                    machine.version = Version.ADMITTED_BY_NAME
         if (writer := self._writer()) is not None and writer.key in self._removed and len(self._urls) > 1:
             writer.down()
         elif writer is None:

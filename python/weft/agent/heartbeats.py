@@ -32,6 +32,7 @@ from weft.api.endpoints import EndpointList
 from weft.api.fields import copy_fields
 from weft.api.heartbeat import (
     BEAT_WAIT_MS,
+    CONSTANT_COUNTERS,
     PEERS_REPORTED_MAX,
     PEERS_VERSION,
     BeatBody,
@@ -48,10 +49,8 @@ from weft.api.heartbeat import (
 from weft.api.nodes import StatsBody
 from weft.config import join_address
 from weft.dataplane import TransportReport
-from weft.model.array import HOLDS_ARRAYS
 from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
-from weft.model.errors import InvalidField
 from weft.model.followers import ExtentKey
 from weft.model.ids import Generation, Incarnation, NodeId, parse_incarnation, spell_incarnation
 from weft.runtime.waiting import wait_for_first
@@ -59,9 +58,6 @@ from weft.runtime.waiting import wait_for_first
 # While this node still works on its target, the coordinator answers each heartbeat at once, with the target that the
 # node already has. So the next heartbeat waits for a change here, for at most this long.
 _BUSY_S = 1.0
-
-_LATER_FIELDS = frozenset({"stats", "torn", "provisional", "unreachable", "caches"})
-"""What coordinators of earlier versions do not know. They refuse a heartbeat that has it."""
 
 
 def _wanted(extent: TargetExtent) -> WantedExtent:
@@ -128,7 +124,6 @@ class HeartbeatSender:
         self._read_load = read_load
         self._load: Load | None = None
         self._load_at_s = float("-inf")
-        self._unknown_fields = set[str]()
         self._caches: dict[int, CacheCounts] = {}
         self._object_worker = object_worker
         self._cluster_id = cluster_id
@@ -182,12 +177,6 @@ class HeartbeatSender:
             if not asked.done():
                 return None
             reply = asked.result()
-        except InvalidField as error:
-            field = str(error.facts.get("field", "")).rpartition(".")[2]
-            if field not in _LATER_FIELDS - self._unknown_fields:
-                raise
-            self._unknown_fields.add(field)
-            return None
         finally:
             changed.cancel()
             asked.cancel()
@@ -290,8 +279,8 @@ class HeartbeatSender:
         self._memory.learn(endpoint_records(listed.endpoints))
 
     def _extents(self) -> list[ExtentReport]:
-        torn = {} if "torn" in self._unknown_fields else self._memory.torn_extents()
-        provisional = set() if "provisional" in self._unknown_fields else set(self._memory.provisional_extents())
+        torn = self._memory.torn_extents()
+        provisional = set(self._memory.provisional_extents())
         self._unsettled = self._memory.unsettled_extents()
         return [
             ExtentReport(
@@ -321,10 +310,11 @@ class HeartbeatSender:
                 peers=(peers := self._peers()),
                 unreachable=self._unreachable(),
                 counters=dict(self._memory.counters())
-                | structs.asdict(self._lending)
-                | {HOLDS_ARRAYS: 1, PEERS_VERSION: self._peers_version},
+                | self._lending.as_counters()
+                | CONSTANT_COUNTERS
+                | {PEERS_VERSION: self._peers_version},
                 stats=self._stats(peers),
-                caches=None if "caches" in self._unknown_fields else self._caches,
+                caches=self._caches,
                 store=self._object_worker.report(task_report)
                 if self._object_worker is not None and task_report is not None
                 else None,
@@ -333,8 +323,6 @@ class HeartbeatSender:
 
     def _stats(self, peers: Sequence[PeerReport]) -> StatsBody | None:
         """The machine's load, read at most once a second. Its latency is the median over the measured peers."""
-        if "stats" in self._unknown_fields:
-            return None
         if (now_s := self._clock.now_s()) - self._load_at_s >= LOAD_EVERY_S:
             self._load, self._load_at_s = self._read_load(), now_s
         if (load := self._load) is None:
@@ -362,10 +350,8 @@ class HeartbeatSender:
                 reports.append(self._report(Measured(NodeId(name), one.transport, rtt_us, tier), one))
         return heapq.nlargest(PEERS_REPORTED_MAX, reports, key=lambda report: sum(report.moved_bytes.values()))
 
-    def _unreachable(self) -> list[UnreachablePeer] | None:
+    def _unreachable(self) -> list[UnreachablePeer]:
         """The peers that did not answer when they were last tried."""
-        if "unreachable" in self._unknown_fields:
-            return None
         return [
             UnreachablePeer(node_id=peer.node_id, address=join_address(peer.host, peer.port), error=error)
             for peer, error in self._rtt_probe.peers.unreachable()

@@ -100,8 +100,8 @@ class MemoryWatch:
             given_back_bytes=offer.given_back_bytes,
             spilled_bytes=spilled_bytes,
             spill_obstacle=obstacle,
-            on_battery=int(reading.battery is not None),
-            avoided=int(offer.is_avoided or obstacle in map(obstacle_number, ("full", "failed"))),
+            on_battery=reading.battery is not None,
+            avoided=offer.is_avoided or obstacle in map(obstacle_number, ("full", "failed")),
         )
         # A cap only keeps new extents away. It bypasses the offer, which would be slow to rise after it.
         cap_bytes = self._lend_bytes if reading.cap_bytes is None else max(reading.cap_bytes, held_bytes)

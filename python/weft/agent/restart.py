@@ -90,8 +90,8 @@ class Restart:
             state, lender, rdma = await asyncio.to_thread(self._receive, cluster_id, is_stopped)
         except ConnectionRefusedError:
             raise Failed(
-                f"no node {name} of this cluster can be replaced on this machine: it is not running, is being "
-                "replaced, or is of version 0.3 or earlier; stop such a node, and start it without --replace"
+                f"no node {name} of this cluster can be replaced on this machine: it is not running, or is being "
+                "replaced; start it without --replace"
             ) from None
         except OSError as error:
             raise Failed(f"cannot replace node {name}: {error.strerror or error}; see that node's output") from error

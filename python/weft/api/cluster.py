@@ -7,7 +7,7 @@ import msgspec
 
 from weft.api.errors import Family
 from weft.api.fields import Name
-from weft.api.heartbeat import PROTECTIONS, PeerReport
+from weft.api.heartbeat import PROTECTIONS, Lending, PeerReport
 from weft.api.ledger import DaMetrics, StandingName
 from weft.api.nodes import STATUS_OF_MEMBER, MemberStatus, NodeBody, node_to_command
 from weft.api.route import WRITE_ERRORS, Route
@@ -224,6 +224,7 @@ def member_to_body(
     heartbeat, if there is one.
     """
     has_reported, counters = counters is not None, counters or {}
+    lending = Lending.of_counters(counters)
     machine = node.machine or _UNDESCRIBED
     return MemberBody(
         node_id=spell_node_id(node.node_id),
@@ -238,12 +239,12 @@ def member_to_body(
         last_beat_ms_ago=last_beat_ms_ago,
         peers=cast("list[PeerInfo]", peers),
         trouble=trouble,
-        lend_bytes_max=counters.get("lend_bytes_max", 0),
-        given_back_bytes=counters.get("given_back_bytes", 0),
-        lends_since_ms=counters.get("lends_since_ms", 0),
-        spilled_bytes=counters.get("spilled_bytes", 0),
-        on_battery=bool(counters.get("on_battery")),
-        spill_trouble=describe_obstacle(counters.get("spill_obstacle", 0)),
+        lend_bytes_max=lending.lend_bytes_max,
+        given_back_bytes=lending.given_back_bytes,
+        lends_since_ms=lending.lends_since_ms,
+        spilled_bytes=lending.spilled_bytes,
+        on_battery=lending.on_battery,
+        spill_trouble=describe_obstacle(lending.spill_obstacle),
         protection=dict(enumerate(PROTECTIONS)).get(counters.get("protection", 0), ""),
         has_reported=has_reported,
     )

@@ -19,7 +19,7 @@ CLUSTER_HEADER: Final = "weft-cluster"
 ROLE_HEADER: Final = "weft-role"
 """In every response: the `CoordinatorRole` of the one that responds."""
 POSITION_HEADER: Final = "weft-position"
-"""In every response, also of earlier versions: the last log position that the sender has applied."""
+"""In every response: the last log position that the sender has applied."""
 
 
 class CoordinatorRole(StrEnum):
@@ -45,7 +45,7 @@ class CoordinatorsReply(msgspec.Struct, frozen=True, kw_only=True):
 Pools = Annotated[list[PoolBody], Meta(max_length=POOLS_MAX)]
 
 
-class CoordinatorEngines(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class CoordinatorEngines(msgspec.Struct, frozen=True, kw_only=True):
     """The engines whose service discovery files are on the machine of the coordinator at `address`."""
 
     address: Annotated[str, Meta(max_length=512)]

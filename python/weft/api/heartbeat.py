@@ -1,6 +1,7 @@
-"""The heartbeat of nodes and its reply. Unknown fields are refused, since both ends are Weft's own."""
+"""The heartbeat of nodes and its reply. Unknown fields are ignored, so that a later version can add some."""
 
-from typing import Annotated, Final, Literal
+from collections.abc import Mapping
+from typing import Annotated, Final, Literal, Self
 
 import msgspec
 from msgspec import Meta
@@ -34,7 +35,9 @@ PEERS_REPORTED_MAX: Final = 16
 ALL_ENDPOINTS_MAX: Final = 64
 """Up to this many endpoints, every node follows all of them. The cost of that grows with the square of the nodes."""
 PEERS_VERSION: Final = "peers_version"
-"""The counter with the version of a node's `PeerChanges`, or 0. Nodes of earlier versions omit it, and get none."""
+"""The counter with the version of a node's `PeerChanges`, or 0. Pagers omit it, and get none."""
+CONSTANT_COUNTERS: Final = {"holds_arrays": 1}
+"""A coordinator of 0.5.0 places arrays only on nodes that send this."""
 TRANSPORTS_MAX: Final = 8
 """Transports in one report: twice the number that exist, to accept nodes of later versions."""
 REPORT_COUNT_MAX: Final = 16_384
@@ -46,7 +49,7 @@ HEARTBEAT_BYTES_MAX: Final = 16 << 20
 REGION_BYTES: Final = "region_bytes:"
 """With a region's id, the counter of the bytes that peers have asked to read or write in it."""
 PROTECTIONS: Final = ("", "none", "checksums", "tls")
-"""How a node protects its TCP connections, by the value of its counter `protection`. Earlier versions do not say."""
+"""How a node protects its TCP connections, by the value of its counter `protection`. Programs do not say."""
 OBJECT_REPORTS_MAX: Final = 1_024
 """Objects that one heartbeat reports on, about 120 KB. The others follow in the next."""
 HOT_PAGES_MAX: Final = 16
@@ -55,7 +58,7 @@ HOT_PAGE_BYTES: Final = 4_096
 """The unit of their page numbers, whatever the page size of the machine or the range."""
 
 
-class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One extent that a node holds, or failed to reserve. A copy is `reserved` until it has the content.
 
     `torn` is not 0 if the last flush was interrupted. Replicas with the same number have the same content. A copy is
@@ -72,7 +75,7 @@ class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     unsettled: bool = False
 
 
-class PeerReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
     """A node's connection to a peer: transport, round-trip time, bytes moved, and why no better transport is used.
 
     `tls` means that TCP connections use TLS.
@@ -91,7 +94,7 @@ HANDSHAKE_FAILED: Final = "the handshake failed: "
 """Begins the error of a peer whose port is open, but which refused the connection or was refused."""
 
 
-class UnreachablePeer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class UnreachablePeer(msgspec.Struct, frozen=True, kw_only=True):
     """A peer whose data port did not respond: the address that was tried, as host:port, and why."""
 
     node_id: NodeIdText
@@ -99,7 +102,7 @@ class UnreachablePeer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     error: Sentence
 
 
-class FindingReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+class FindingReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The new state of one object on a node. `doubted` are nodes whose copies were found to be wrong."""
 
     hash: ObjectHashText
@@ -108,7 +111,7 @@ class FindingReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     doubted: Annotated[list[NodeIdText], Meta(max_length=REPLICA_COUNT_MAX)] = []
 
 
-class StoreReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """A node's report about its objects: findings since the last answered heartbeat, and the free space.
 
     `plan` is the generation of the newest plan that the node has. `inventory` is the number under which it was last
@@ -123,7 +126,7 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     findings: Annotated[list[FindingReport], Meta(max_length=OBJECT_REPORTS_MAX)] = []
 
 
-class SeatBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class SeatBody(msgspec.Struct, frozen=True, kw_only=True):
     """A replica of an engine pool, by name."""
 
     pool_id: PoolIdText
@@ -131,10 +134,10 @@ class SeatBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class Lending(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node says about its offer. These travel among its `counters`, which coordinators of all versions take.
+    """What a node says about its offer. It travels among the `counters`: 0.5.0 refuses other fields.
 
     It has offered what it does now since `lends_since_ms`, by its own clock. `given_back_bytes` sums up what its
-    extents lost to its machine's programs, and `spilled_bytes` of them are on its disk now. The last two are 0 or 1.
+    extents lost to its machine's programs, and `spilled_bytes` of them are on its disk now.
     A node that is `avoided` gets only what does not fit on others. `spill_obstacle` is from `weft.model.spilling`.
     """
 
@@ -143,11 +146,28 @@ class Lending(msgspec.Struct, frozen=True, kw_only=True):
     given_back_bytes: int = 0
     spilled_bytes: int = 0
     spill_obstacle: int = 0
-    on_battery: int = 0
-    avoided: int = 0
+    on_battery: bool = False
+    avoided: bool = False
+
+    @classmethod
+    def of_counters(cls, counters: Mapping[str, int]) -> Self:
+        """The offer among a heartbeat's counters."""
+        return cls(
+            lend_bytes_max=counters.get("lend_bytes_max", 0),
+            lends_since_ms=counters.get("lends_since_ms", 0),
+            given_back_bytes=counters.get("given_back_bytes", 0),
+            spilled_bytes=counters.get("spilled_bytes", 0),
+            spill_obstacle=counters.get("spill_obstacle", 0),
+            on_battery=bool(counters.get("on_battery")),
+            avoided=bool(counters.get("avoided")),
+        )
+
+    def as_counters(self) -> dict[str, int]:
+        """The inverse of `of_counters`."""
+        return {name: int(value) for name, value in msgspec.structs.asdict(self).items()}
 
 
-class HotPage(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class HotPage(msgspec.Struct, frozen=True, kw_only=True):
     """A pager's own counts for a page of its range since it started, and the owner that it last saw.
 
     `page` is the offset in the range, in units of 4 KiB.
@@ -160,7 +180,7 @@ class HotPage(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     owner: NodeIdNumber | None = None
 
 
-class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+class Observations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a node reports. `extents` is always the complete list.
 
     `lend_bytes` is how much the node lends now. `pools` is the complete list of its engine pools; None means that it
@@ -190,7 +210,7 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     hot_pages: Annotated[list[HotPage], Meta(max_length=HOT_PAGES_MAX)] = []
 
 
-class BeatBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class BeatBody(msgspec.Struct, frozen=True, kw_only=True):
     """A heartbeat: the generation of the target that the node holds, and how long to wait for a newer one."""
 
     incarnation: IncarnationText
@@ -199,13 +219,13 @@ class BeatBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     observations: Observations = msgspec.field(default_factory=Observations)
 
 
-class HeardObservations(Observations, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class HeardObservations(Observations, frozen=True, kw_only=True):
     """`Observations` as the coordinator decodes them. Peers stay JSON, because only the first few are decoded later."""
 
     peers: msgspec.Raw = msgspec.Raw(b"[]")  # type: ignore[assignment]
 
 
-class HeardBeat(BeatBody, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class HeardBeat(BeatBody, frozen=True, kw_only=True):
     """`BeatBody` as the coordinator decodes it."""
 
     observations: HeardObservations = msgspec.field(default_factory=HeardObservations)

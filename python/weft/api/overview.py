@@ -107,7 +107,7 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     `compressed_memory_bytes` hold `compressed_bytes`, and `away_bytes` only at lenders. `array` is the dtype and
     shape of an array or a shared value, such as `float32[1000, 8]`, and `alias` the name that a value is shared as.
     `bytes_per_s` is what its lenders serve over TCP, which includes the indexing of arrays. `unreachable` says
-    whether an extent is only on silent lenders; it is null if none is silent, and from an older coordinator.
+    whether an extent is only on silent lenders; it is null if none is silent.
     `is_degraded` says that an extent has fewer reachable replicas than it should.
     """
 

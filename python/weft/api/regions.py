@@ -1,4 +1,4 @@
-"""Regions and their attachments. Unknown fields are refused."""
+"""Regions and their attachments. Commands refuse unknown fields, and reports ignore them."""
 
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
@@ -83,7 +83,7 @@ class FaultCounts(msgspec.Struct, frozen=True):
     remote_fault_us_sum: Count = 0
 
 
-class ExtentReads(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ExtentReads(msgspec.Struct, frozen=True):
     """How often a program read an extent over the network since its last report, and how long a read took.
 
     `read_us` is 0 if that is unknown.
@@ -123,12 +123,11 @@ class JobUse(msgspec.Struct, frozen=True, kw_only=True):
     stalled: Annotated[float, Meta(ge=0, le=1)] = 0.0
 
 
-class FaultsBody(FaultCounts, frozen=True, forbid_unknown_fields=True):
+class FaultsBody(FaultCounts, frozen=True):
     """The fault counts as a request body.
 
     The body also says how much of the region is in the program's own memory, which generation of the layout it uses,
-    and which extents it reads most. `compressed` is only for a coordinator that has answered `takes_compressed`:
-    earlier ones refuse it. Likewise `job` and `takes_job`.
+    and which extents it reads most.
     """
 
     budget_bytes: Count = 0
@@ -141,15 +140,18 @@ class FaultsBody(FaultCounts, frozen=True, forbid_unknown_fields=True):
 
 
 class FaultsTaken(msgspec.Struct, frozen=True, kw_only=True):
-    """The report was stored. `layout_generation` is that of the region's current layout."""
+    """The report was stored. `layout_generation` is that of the region's current layout.
+
+    A program of 0.5.0 reports `compressed` and `job` only after it has seen the last two fields.
+    """
 
     ok: Literal[True] = True
     layout_generation: int = 0
-    takes_compressed: bool = False
-    takes_job: bool = False
+    takes_compressed: Literal[True] = True
+    takes_job: Literal[True] = True
 
 
-class RefusalsBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class RefusalsBody(msgspec.Struct, frozen=True, kw_only=True):
     """Nodes that did not accept pages of an exclusive attachment."""
 
     node_ids: Annotated[list[NodeIdText], Meta(min_length=1, max_length=REGION_LENDERS_MAX)]

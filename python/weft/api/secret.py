@@ -13,7 +13,7 @@ from weft.model.constants import MIB
 from weft.model.keyring import Phase
 
 
-class KeyringReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class KeyringReport(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a node's keyring, or of the keyring of the coordinator at `address`, signed with its machine's key.
 
     `proof` shows a holder of the same secret that this process has it, and has entered `phase`.

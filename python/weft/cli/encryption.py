@@ -3,9 +3,7 @@
 import os
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from functools import partial
 from typing import Final
 
 import click
@@ -21,32 +19,24 @@ from weft.cli.protection import describe_protection
 from weft.client import Cluster
 from weft.client.connection.command_timeout import PATIENCE_S
 from weft.config.encryption import restored_on_failure
-from weft.dataplane.connector import Connector
-from weft.dataplane.encryption import UNENCRYPTED_PEERS_TOPIC
-from weft.model.errors import ClusterNotFound, EndpointNotFound, WeftError
-from weft.model.wording import name_some
 from weft.runtime.command_failed import CommandFailed
 
 _COORDINATOR_S: Final = 10.0
 _NODES_S: Final = 30.0
 """Several heartbeats: a node learns the setting from one answer, and reports it with the next heartbeat."""
 _POLL_S: Final = 0.2
-_ASK_MS: Final = 3_000
-_ASKED_AT_ONCE: Final = 32
 
 
 @click.command()
 @click.argument("setting", type=click.Choice(["on", "off"]), required=False)
-@click.option("--force", is_flag=True, help="Turn it on even if that locks out nodes or programs of older versions.")
+@click.option("--force", is_flag=True, hidden=True, expose_value=False)  # The manual of 0.5.0 shows it.
 @with_cluster
-def encryption(setting: str | None, force: bool, cluster: Cluster) -> None:
+def encryption(setting: str | None, cluster: Cluster) -> None:
     """Show which links are encrypted, or turn encryption on or off.
 
     Change it on the coordinator's machine. Nodes and running programs switch without a restart and keep their memory.
     """
     if setting is not None:
-        if setting == "on" and not force:
-            _refuse_earlier_versions(cluster)
         _switch_coordinator(cluster, setting)
     with end_without_nodes(cluster):
         has_followed = setting is None or _wait(_NODES_S, lambda: _have_nodes_followed(cluster, setting))
@@ -54,31 +44,7 @@ def encryption(setting: str | None, force: bool, cluster: Cluster) -> None:
     for line in (protection.summary, *protection.gaps):
         click.echo(line)
     if not has_followed:
-        raise CommandFailed("some nodes have not switched; unset WEFT_ENCRYPTION on them, or upgrade them")
-
-
-def _refuse_earlier_versions(cluster: Cluster) -> None:
-    """Raise CommandFailed if a node, or a program connected to one, could not reconnect with encryption."""
-    try:
-        names = [str(member.node_id) for member in cluster.describe().members if member.status != "failed"]
-    except ClusterNotFound:
-        return
-    with ThreadPoolExecutor(_ASKED_AT_ONCE) as pool:
-        found = {one for some in pool.map(partial(_unable_at, cluster.connector()), names) for one in some}
-    if found:
-        raise CommandFailed(
-            f"encryption would lock out {name_some(found)}; upgrade Weft there and restart them first, or pass --force"
-        )
-
-
-def _unable_at(connector: Connector, node: str) -> list[str]:
-    try:
-        with closing(connector.connect(node, timeout_ms=_ASK_MS)) as peer:
-            return peer.ask(UNENCRYPTED_PEERS_TOPIC, b"", timeout_ms=_ASK_MS).decode().splitlines()
-    except EndpointNotFound:
-        return []
-    except WeftError:
-        return [f"node {node} (an older version, or unreachable)"]
+        raise CommandFailed("some nodes have not switched; unset WEFT_ENCRYPTION on them")
 
 
 def _switch_coordinator(cluster: Cluster, setting: str) -> None:
@@ -97,8 +63,6 @@ def _switch_coordinator(cluster: Cluster, setting: str) -> None:
             writer = (announced(COORDINATORS_HEADER) or "").partition(" ")[0]
             raise CommandFailed(f"followers adopt the setting of the writer, which is {writer}; run this there")
 
-        if announced() is None:
-            raise CommandFailed(f"the coordinator at {cluster.url} runs an older version; upgrade it first")
         with restored_on_failure(directory):
             config.store_encryption(directory, cluster.secret, is_on=setting == "on")
             if not _wait(_COORDINATOR_S, lambda: announced() == setting):

@@ -125,7 +125,7 @@ def remove_node(node_id: str, force: bool, client: Client, as_json: bool) -> Non
         f"node {node_id} was removed; the cluster has {format_count(removed.remaining_nodes, 'node')}\n{sequel}\n"
         "It still has its credentials: only `weft secret rotate` locks out a hostile machine.",
     )
-    with suppress(WeftError):  # The removal has succeeded, and a coordinator of version 0.3 knows no keys.
+    with suppress(WeftError):  # The removal has succeeded.
         for line in _other_roles(client.show_secret_status(), node_id):
             click.echo(line, err=as_json)
 

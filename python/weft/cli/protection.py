@@ -22,19 +22,12 @@ def describe_protection(url: str, cluster: ClusterInfo, endpoints: Mapping[str, 
     active = [member for member in cluster.members if member.status == "active"]
     unheard = [str(member.node_id) for member in active if member.lend_bytes and not member.has_reported]
     # Programs that are nodes lend nothing, and do not say.
-    kinds = {
-        str(member.node_id): "tls"
-        if not member.protection and any(peer.tls for peer in member.peers)
-        else member.protection
-        for member in active
-        if member.protection or (member.lend_bytes and member.has_reported)
-    }
+    kinds = {str(member.node_id): member.protection for member in active if member.protection}
     gaps = [
         f"not encrypted: TCP to {name_some(names)}{remark}"
         for kind, remark in (
             ("checksums", ""),
             ("none", ", and without checksums (WEFT_CHECKSUMS=off)"),
-            ("", ", and without checksums (an older version)"),
         )
         if (names := [name for name, found in kinds.items() if found == kind])
     ]

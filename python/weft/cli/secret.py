@@ -21,7 +21,7 @@ from weft.config.machine_key import read_machine_key
 from weft.config.secret_files import FILE_BYTES_MAX
 from weft.dataplane.encryption import requires_encryption
 from weft.machine.rotation.machines import title
-from weft.machine.rotation.phases import Rotator, plan_rotation, read_status, settled_status
+from weft.machine.rotation.phases import Rotator, plan_rotation, settled_status
 from weft.machine.rotation.recipients import as_recipient, remaining_steps, warnings
 from weft.model.access import Recipient, fingerprint
 from weft.model.grant import read_only_token
@@ -42,12 +42,12 @@ def secret() -> None:
 def show_status(client: Client, as_json: bool) -> None:
     """Show this machine's key, and the machines that hold the secret."""
     if as_json:
-        print_json(read_status(client))
+        print_json(client.show_secret_status())
         return
     # First, because it must be available when the coordinator is not.
     key = read_machine_key(config.joined_directory(os.environ))
     click.echo("this machine has no key" if key is None else f"this machine's key is {fingerprint(key.public.hex())}")
-    status = read_status(client)
+    status = client.show_secret_status()
     _print_holders(status.holders)
     if status.rotation is not None and not status.rotation.is_complete:
         click.echo("a rotation is incomplete, and the old secret may still work; `weft secret rotate` completes it")
@@ -57,7 +57,7 @@ def show_status(client: Client, as_json: bool) -> None:
 @click.option("--to", metavar="MACHINES", help="Only these get it, without asking: nodes or keys, separated by commas.")
 @click.option("--yes", "-y", is_flag=True, help="Trust every online machine without asking. After a leak, use --to.")
 @click.option(
-    "--force", is_flag=True, help="Lock out machines even if they hold memory, are too old, or are listed but offline."
+    "--force", is_flag=True, help="Lock out machines even if they hold memory, have no key, or are listed but offline."
 )
 @click.option(
     "--timeout", default=60.0, type=click.FloatRange(1, 86_400), show_default=True, help="Seconds for each phase."

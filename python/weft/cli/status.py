@@ -41,7 +41,7 @@ from weft.client import (
 )
 from weft.config import join_address
 from weft.dataplane.transport_selection import spell
-from weft.model.errors import ClusterNotFound, Failed, NotFound, Unavailable
+from weft.model.errors import ChainNotFound, ClusterNotFound, Failed, Unavailable
 from weft.model.sizes import format_size
 from weft.model.wording import format_count
 
@@ -87,16 +87,13 @@ def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview
     overview, caches, failure = OverviewPart(), [], None
     chain: ChainStatus | UnsetType = UNSET
     try:
-        # A coordinator of an earlier version lacks these routes.
-        with suppress(NotFound):
+        with suppress(ChainNotFound):
             chain = cluster.ask(cluster.coordinator.chain())
         if chain is not UNSET and chain.failures_left < 0:
             failure = describe_margin(chain)
         else:
-            with suppress(NotFound):
-                caches = cluster.caches()
-            with suppress(NotFound):
-                overview = probed_overview(cluster)
+            caches = cluster.caches()
+            overview = probed_overview(cluster)
     except Failed as error:
         # Followers still describe the nodes and regions.
         if isinstance(error, Unavailable) or len(cluster.urls) > 1:

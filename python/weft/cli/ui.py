@@ -33,7 +33,7 @@ def ui(cluster: Cluster) -> None:
 
 
 def _is_accepted(cluster: Cluster, token: str) -> bool:
-    """A coordinator of version 0.3 or earlier has no read-only tokens."""
+    """Whether the coordinator takes a token. It takes none that is derived from a read-only one."""
     try:
         cluster.ask(CoordinatorApi(token).cluster(members=False))
     except WeftError as error:

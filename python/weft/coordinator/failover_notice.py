@@ -16,7 +16,7 @@ from weft.api.server.server import HttpServer
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.scheduling.coordinator_engines import SharedEngines
-from weft.model.errors import RouteNotFound, WeftError
+from weft.model.errors import WeftError
 from weft.model.grant import http_token
 from weft.runtime.telemetry import Log
 
@@ -90,8 +90,6 @@ class FailoverNotice:
                     self._adopt_encryption(encryption)
                     failures = 0
                     await self._exchange_engines(http, call.token)
-                except RouteNotFound:
-                    self._adopt_encryption(encryption)  # A writer of an earlier version lacks a route.
                 except WeftError as error:
                     if (failures := failures + 1) == _FAILURES_WARNED:
                         remedy = "set WEFT_ADVERTISE there to an address that all machines can reach"

@@ -59,7 +59,7 @@ class KeyringTask:
                 except (Misconfigured, BadMessage) as error:
                     self._log.limited_warning("cannot follow a rotation of the secret", reason=error.message)
                 except WeftError:
-                    pass  # The writer is down or of an earlier version. `FailoverNotice` reports a wrong address.
+                    pass  # The writer is down. `FailoverNotice` reports a wrong address.
                 await asyncio.sleep(_REPORT_S)
         finally:
             await self._disconnect()

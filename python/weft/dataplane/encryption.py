@@ -6,9 +6,6 @@ from typing import Final
 from weft import _native
 from weft.model.keyring import Keyring, cluster_of
 
-UNENCRYPTED_PEERS_TOPIC: Final = 0x57454E00
-"""Asks a node for its connected peers that cannot encrypt; see docs/internals/wire.md."""
-
 _encrypted: Final[set[bytes | None]] = set()
 
 

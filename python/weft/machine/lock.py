@@ -33,7 +33,7 @@ _RECORD_BYTES_MAX: Final = 4_096
 
 
 class _Record(msgspec.Struct, frozen=True, kw_only=True):
-    """What the holder writes into the lock's file. Earlier versions left out the name of the node that it runs."""
+    """What the holder writes into the lock's file."""
 
     host: str
     boot_id: str
@@ -132,7 +132,7 @@ def lock_pid(directory: Path) -> int | None:
 
 
 def _read_record(path: Path) -> _Record | None:
-    """What the holder wrote, or None: earlier versions wrote nothing."""
+    """What the holder wrote, or None if it has written nothing."""
     try:
         with path.open("rb") as file:
             return decode_json(file.read(_RECORD_BYTES_MAX), _Record)

@@ -30,7 +30,7 @@ def readmit(directory: Path, invited: config.Invitation, name: str | None) -> No
     except Unauthorized:
         check_invitation(invited)  # It explains the refusal, also to a machine that has joined with this secret.
     except WeftError:
-        pass  # The coordinator is down, or of an earlier version.
+        pass  # The coordinator is down.
     else:
         if config.find_secret(os.environ, directory) != invited.secret.encode():
             config.adopt_secret(os.environ, directory, invited.secret.encode())

@@ -14,7 +14,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
-import click
 from msgspec import Struct, structs
 
 from weft import config
@@ -48,16 +47,16 @@ class _Request(Struct, frozen=True):
 
 
 class _Reply(Struct, frozen=True):
-    """`knows_chains` is false for version 0.4, which restarts its node for any request."""
+    """The commands of 0.5.0 test `knows_chains`."""
 
     failure: str | None = None
-    knows_chains: bool = False
+    knows_chains: bool = True
 
 
 def check_coordinator(pid: int) -> None:
     """Raise CommandFailed if this Python cannot run the coordinator of the `weft up` with this process id.
 
-    The command checks it, because that process may be of a version that cannot undo a failed restart.
+    The command checks it, so that nothing is stopped for a restart that must fail.
     """
     with suppress(OSError, subprocess.TimeoutExpired):
         check = (sys.executable, "-P", "-m", "weft.coordinator.preflight")
@@ -86,32 +85,13 @@ def _request(pid: int, request: _Request) -> None:
     try:
         with LocalChannel.connect(_socket_name(pid)) as channel:
             if channel.peer_process != pid:
-                raise ConnectionRefusedError
+                raise ConnectionRefusedError("another process has its socket")
             channel.send(request, _MESSAGE_S)
-            failure = (reply := channel.receive(_Reply, _RESTART_S)).failure
-            if request.coordinator is not None and not reply.knows_chains:
-                failure = "`weft up` is of version 0.4, and cannot change to a chain; run `weft down` first"
-            elif failure is None and request.everything and not reply.knows_chains and _is_new_login(request, pid):
-                click.echo(
-                    "weft: `weft up` is of version 0.4, and keeps the journal's previous login; to change it, run "
-                    "`weft down`, then `weft up`",
-                    err=True,
-                )
-    except ConnectionRefusedError:
-        failure = (
-            "the running Weft is of version 0.3 or earlier, and cannot restart with its memory; run `weft down`, then "
-            "`weft up`. If the pool is too full for that, first lend more in another terminal with "
-            "`weft node --name spare --listen 0.0.0.0 --lend SIZE`"
-        )
+            failure = channel.receive(_Reply, _RESTART_S).failure
     except OSError as error:
         failure = f"process {pid} did not report the result ({error}); run this as its user, and check `weft status`"
     if failure is not None:
         raise CommandFailed(failure)
-
-
-def _is_new_login(request: _Request, pid: int) -> bool:
-    used = config.text_of(variables_of(pid), "WEFT_JOURNAL")
-    return request.journal != used and is_same_journal(request.journal, used)
 
 
 async def serve_restarts(
@@ -160,9 +140,9 @@ async def serve_restarts(
                 try:
                     await restart(await asyncio.to_thread(channel.receive, _Request, _MESSAGE_S))
                 except (CommandFailed, WeftError, OSError) as error:
-                    channel.send(_Reply(str(error), knows_chains=True), _MESSAGE_S)
+                    channel.send(_Reply(str(error)), _MESSAGE_S)
                 else:
-                    channel.send(_Reply(knows_chains=True), _MESSAGE_S)
+                    channel.send(_Reply(), _MESSAGE_S)
     finally:
         listener.close()
         stopped.cancel()

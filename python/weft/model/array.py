@@ -12,8 +12,6 @@ from msgspec import Meta
 DESCR_LENGTH_MAX: Final = 6_000
 """With the shape, the header then fits into two pages. `numpy.load` refuses one of more than 10,000 bytes."""
 LABEL_LENGTH_MAX: Final = 64
-HOLDS_ARRAYS: Final = "holds_arrays"
-"""The counter of a heartbeat by which a node says that its version can hold extents of arrays."""
 PRINTABLE: Final = "^[ -~]+$(?!\n)"
 """The pattern of a label and of a descr."""
 _MAGIC: Final = b"\x93NUMPY\x01\x00"

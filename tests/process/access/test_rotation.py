@@ -18,7 +18,6 @@ from tests.chaos.rotation import Rotation
 from tests.chaos.workload import Sizes
 from tests.process.conftest import DEADLINE_S, PROGRAMS, stop
 from tests.process.coordinator.test_failover import PAGER_IN_C
-from tests.process.releases import python_of
 from tests.process.transfers.test_c_and_python import built_libweft
 from weft import config
 from weft.dataplane.encryption import coordinator_authority
@@ -27,8 +26,6 @@ from weft.model.grant import http_token, read_only_token
 from weft.model.keyring import Phase, serial_of
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240, func_only=True)]
-
-REPLACE_PYTHON = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
 
 
 def status_with(site, token):
@@ -223,23 +220,6 @@ def test_lender_is_killed_in_every_phase(site, monkeypatch):
         assert command.wait(DEADLINE_S) == 0
         assert site.secret("cyd") == site.secret() != site.old
         assert (array[:].T == [1, 2, 3, 4]).all()
-
-
-@pytest.fixture(params=["02248c6c", "222fa45c"])
-def earlier_python(request):
-    return python_of(request.param)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("lend", ["0", "8MiB"])
-def test_member_of_an_earlier_version_is_named_and_nothing_changes(site, earlier_python, lend):
-    site.settings["WEFT_ENCRYPTION"] = "off"
-    site.coordinate()
-    flags = ("-u", "-m", "weft.agent", "--name", "old", "--lend", lend, *site.crew.ports.flags())
-    site.start("old", "-c", REPLACE_PYTHON, str(earlier_python), *flags).line_with("lending", DEADLINE_S)
-    assert "node old cannot receive a secret" in site.rotate(status=1)
-    assert not any(site.directory("ada").glob("*.keyring"))
-    assert "Rotation" not in site.weft("ada", "events")
 
 
 @pytest.mark.timeout(600)

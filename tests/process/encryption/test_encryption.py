@@ -13,7 +13,6 @@ from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.encryption.capture import captured
 from tests.process.manual.test_readme import PROGRAMS
-from tests.process.releases import python_of
 from tests.process.transfers.test_c_and_python import PAGER, built_libweft
 from weft.model.grant import http_token
 
@@ -65,17 +64,6 @@ base = ctypes.addressof(ctypes.c_char.from_buffer(memory))
 with weft.start_pager(base, len(memory), 0, 2, "http://127.0.0.1:8080") as pager:
     pager.set_owner(3, weft.Remote(1))
     print(memory[3 * 4096 : 3 * 4096 + 5].decode())
-"""
-HOLD_REGION = """
-import sys, weft
-with weft.connect().region(sys.argv[1], size="32MiB").attach("exclusive", local="8MiB") as memory:
-    numbers = memory.numpy("u8")
-    for count, _ in enumerate(sys.stdin):
-        assert (numbers == count).all()
-        numbers += 1
-        memory.flush()
-        print("stored", flush=True)
-    del numbers
 """
 PLAINLY = ("env", "WEFT_COMPRESSION=off", "WEFT_COMPRESSED_TIER=off")
 
@@ -183,37 +171,3 @@ def test_pager_in_c_encrypts_without_any_setting(tmp_path: Path) -> None:
             add_node(0)
             assert ada.run(sys.executable, "-c", READ_PAGE) == "hello\n"
         assert (pager.returncode, b"hello" in packets, readable(packets, "", secret)) == (0, False, set())
-
-
-@pytest.mark.long
-@pytest.mark.timeout(300, func_only=True)
-def test_rolling_upgrade_with_programs_attached(tmp_path: Path, earlier_release: Path) -> None:
-    earlier = (str(earlier_release), "-m", "weft.cli")
-    with machines(tmp_path, "ada", "bob", "cyd") as (ada, bob, cyd):
-        invitation = ada.run(*earlier, "up", "--lend", "0").partition("--join ")[2].split()[0]
-        for machine in (bob, cyd):
-            machine.run(*earlier, "up", "--lend", "256MiB", "--join", invitation)
-        with ada.start(*PLAINLY, sys.executable, "-c", HOLD_REGION, "new") as new:
-            with ada.start(*PLAINLY, str(earlier_release), "-c", HOLD_REGION, "old") as old:
-                store(old, "")
-                store(new, "")
-                for machine in (ada, bob, cyd):
-                    assert ada.try_run("weft", "encryption", "on").returncode == 1
-                    machine.run("weft", "down")
-                    machine.run("weft", "up")
-                    store(old, "")
-                    store(new, "")
-                assert "encryption: off" in ada.run("weft", "status")
-                assert "would lock out ada:" in ada.try_run("weft", "encryption", "on").stderr
-                store(old, "")
-            assert "encryption: on" in ada.run("weft", "encryption", "on")
-            store(new, "")
-        assert (old.returncode, new.returncode) == (0, 0)
-        read = "import weft; print(weft.connect().region('old').attach('exclusive').read(31 << 20, 1)[0])"
-        assert bob.run(sys.executable, "-c", read) == "5\n"
-        assert "upgrade Weft on this machine" in ada.try_run(str(earlier_release), "-c", read).stderr
-
-
-@pytest.fixture
-def earlier_release() -> Path:
-    return python_of("c2a9732")

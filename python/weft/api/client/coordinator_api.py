@@ -518,7 +518,7 @@ class CoordinatorApi:
 
 
 def _given(**values: str | int) -> dict[str, str | int]:
-    """A query of the values that are set. Coordinators of earlier versions refuse parameters that they do not know."""
+    """A query of the values that are set."""
     return {name: int(value) if isinstance(value, bool) else value for name, value in values.items() if value}
 
 

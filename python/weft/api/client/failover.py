@@ -33,7 +33,6 @@ class Failover:
         self._first = self._current = configured[0]
         self._learned = config.known_coordinators(self._env, self._first) if is_on else ()
         self._cluster_id = ""
-        self._redirected_to: str | None = None
         self._positions = {0}
         """The largest is the highest position seen. A set loses no update, and needs no lock that a fork could copy."""
 
@@ -45,9 +44,7 @@ class Failover:
     @contextmanager
     def route(self, request: Request) -> Iterator[Request]:
         """Around one attempt: the request with its coordinator. After an error, the next one goes elsewhere."""
-        if request.at is not None and not request.is_pinned:
-            self._redirected_to = request.at
-        elif not request.is_pinned and (current := self._current) != self._first:
+        if request.at is None and not request.is_pinned and (current := self._current) != self._first:
             request = structs.replace(request, at=current)
         try:
             yield request
@@ -70,7 +67,7 @@ class Failover:
             self._remember([*named, *self._learned])
             self._leave(url)
         else:
-            # It is the only coordinator now, or of an earlier version.
+            # It is the only coordinator now.
             self._current = url
             if url == self._first:
                 self._remember([])
@@ -111,14 +108,11 @@ class Failover:
     def _is_member(self, url: str, status: int, cluster_id: str) -> bool:
         """A learned address may belong to another cluster by now. A node that joined that one would drop its memory."""
         if not cluster_id:
-            # A coordinator of an earlier version sends no id, but its followers redirect to it.
-            return url in self._configured or url == self._redirected_to or status >= 500
+            return url in self._configured or status >= 500
         if url in self._configured or not self._cluster_id:
             if self._cluster_id not in ("", cluster_id):
                 self._positions = {0}
             self._cluster_id = cluster_id
-        if url == self._redirected_to:
-            self._redirected_to = None
         return cluster_id == self._cluster_id
 
     def _all(self) -> list[str]:

@@ -15,9 +15,8 @@ from weft.api.ranges import JoinRangeBody, RangeInfo
 from weft.client.cluster import Cluster
 from weft.config.reading import text_of
 from weft.dataplane.pager import SharedRange
-from weft.model.errors import BadArgument, NotSupported, RouteNotFound, WeftError
+from weft.model.errors import BadArgument, NotSupported, WeftError
 from weft.model.range import MEMBERS_MAX, RangeKey
-from weft.model.version import VERSION
 
 Sharing = Literal["first-touch", "coherent", "off"]
 Listing = tuple[int, list[tuple[int, int, int, str, int, bool]]]
@@ -55,15 +54,9 @@ class SharingChoice(Struct, frozen=True):
 
 
 def check_vacant(cluster: Cluster, shared: SharedRange, body: JoinRangeBody) -> None:
-    """Check that the coordinator has ranges, and that no running pager has the place that `body` asks for."""
+    """Check that no running pager has the place that `body` asks for."""
     key = RangeKey(name=body.name, size_bytes=body.size_bytes, total_nodes=body.total_nodes)
-    try:
-        info = cluster.ask(cluster.coordinator.get_range(key.range_id))
-    except RouteNotFound:
-        raise NotSupported(
-            f"the coordinator is older than 0.5.0, and a pager of {VERSION} needs it to share pages; upgrade it, "
-            f"or {_WITHOUT_SHARING}"
-        ) from None
+    info = cluster.ask(cluster.coordinator.get_range(key.range_id))
     shared.check_vacant(_listing(info))
 
 

@@ -27,7 +27,7 @@ from typing import Final
 
 from weft.runtime.child_process import boot_id
 
-# The first that can be written is used. Earlier versions used only the last one.
+# The first that can be written is used.
 _PLACES: Final = (Path("/run/lock"), Path("/var/tmp"), Path("/dev/shm"))  # noqa: S108
 # Closing any descriptor of a file drops the process's record locks on it, so a process never opens its own files twice.
 _held: set[str] = set()

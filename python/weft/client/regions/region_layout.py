@@ -15,7 +15,6 @@ from weft.api.regions import (
     ExtentInfo,
     ExtentReads,
     FaultsBody,
-    FaultsTaken,
     LayoutInfo,
     RegionInfo,
     ReplicaInfo,
@@ -71,7 +70,6 @@ class LayoutFollower:
         self._settled_generation = first_settled_generation(region.layout)
         self._removed: set[str] = set()
         self._reported: Sequence[tuple[int, int, int]] = []
-        self._taken = FaultsTaken()
         """Which fields the coordinator accepts."""
         self._lock = threading.Lock()
         self.refusing: frozenset[str] = frozenset()
@@ -116,19 +114,11 @@ class LayoutFollower:
             self._settled_generation = self._layout.generation
         extents = self._most_read(memory.reads())
         body = msgspec.structs.replace(faults, layout_generation=self._settled_generation, extents=extents)
-        # After an error, the next report may reach an earlier version of the coordinator.
-        taken, self._taken = self._taken, FaultsTaken()
-        if not taken.takes_compressed:
-            body = msgspec.structs.replace(body, compressed=msgspec.UNSET)
-        if not taken.takes_job:
-            body = msgspec.structs.replace(body, job=msgspec.UNSET)
         answer = self._session.ask(self._session.coordinator.tell_faults(self._name, self._attachment_id, body))
-        self._taken = answer
         if answer.layout_generation > self._layout.generation:
             self._use(memory, self._session.ask(self._session.coordinator.region(self._name)).layout)
             return True
-        is_job_due = answer.takes_job and body.job != faults.job
-        return is_job_due or self._settled_generation < self._layout.generation or self._is_moving()
+        return self._settled_generation < self._layout.generation or self._is_moving()
 
     def _is_moving(self) -> bool:
         return is_moving(self._layout, self._replicas)

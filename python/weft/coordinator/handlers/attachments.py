@@ -98,7 +98,7 @@ class AttachmentHandlers:
         """POST /regions/{name}/attachments/{attachment_id}/faults."""
         region, attachment = existing_attachment(self._writer.state, *_names(call))
         self._faults.see(attachment.attachment_id, call.body)
-        return FaultsTaken(layout_generation=region.layout.generation, takes_compressed=True, takes_job=True)
+        return FaultsTaken(layout_generation=region.layout.generation)
 
     async def tell_refusals(self, call: Call) -> RegionInfo:
         """POST /regions/{name}/attachments/{attachment_id}/refusals."""

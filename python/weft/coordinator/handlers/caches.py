@@ -36,8 +36,6 @@ class CacheHandlers:
     def __init__(self, writer: Writer, beats: Heartbeats, metrics: Metrics, clock: Clock) -> None:
         self._writer, self._beats, self._clock = writer, beats, clock
         self._reports: dict[NodeId, Mapping[int, CacheCounts]] = {}
-        self._earlier: set[NodeId] = set()
-        """Lenders of earlier versions, which hold no caches."""
         for name, (field, meaning) in _METRICS.items():
             metrics.gauges(name, meaning, ("cache",), partial(self._values_of, field))
 
@@ -68,13 +66,8 @@ class CacheHandlers:
         return CacheDeletedBody(name=call.path["name"])
 
     def take_report(self, node_id: NodeId, body: BeatBody) -> None:
-        """Keep what a heartbeat says of caches. The first one of a node says nothing, in any version."""
-        caches = body.observations.caches
-        if caches is None and body.generation > 0 and body.observations.lend_bytes:
-            self._earlier.add(node_id)
-        elif caches is not None:
-            self._earlier.discard(node_id)
-        if caches:
+        """Keep what a heartbeat says of caches."""
+        if caches := body.observations.caches:
             self._reports[node_id] = caches
         else:
             self._reports.pop(node_id, None)
@@ -116,7 +109,7 @@ class CacheHandlers:
         return CacheCounts.total(report[cache.cache_id] for report in reports if cache.cache_id in report)
 
     def _weights(self) -> dict[NodeId, int]:
-        state, unusable = self._writer.state, self._beats.silent() | self._earlier
+        state, unusable = self._writer.state, self._beats.silent()
         # What a machine lends follows its owner's programs. A power of two changes seldom, and keys move only then.
         return {
             node.node_id: 1 << node.lend_bytes.bit_length() - 1

@@ -28,7 +28,6 @@ from weft.ledger.core.holdings import AssignedExtent, target_extents, target_gen
 from weft.ledger.core.lender_reports import LenderReport, is_provisional
 from weft.ledger.core.node import existing_node
 from weft.ledger.core.region import USABLE_STATES
-from weft.model.array import HOLDS_ARRAYS
 from weft.model.errors import NodeNotFound, WeftError
 from weft.model.ids import Generation, NodeId, RegionId, parse_incarnation, parse_node_id, spell_incarnation
 from weft.model.node import NodeStatus
@@ -130,7 +129,6 @@ class HeartbeatHandlers:
                 if one.provisional and not self._is_temporary(RegionId(one.region_id))
             ),
             unsettled=frozenset((RegionId(one.region_id), one.index) for one in extents if one.unsettled),
-            holds_arrays=HOLDS_ARRAYS in body.observations.counters,
             failed={
                 (RegionId(one.region_id), one.index): one.error or NO_REASON for one in extents if one.state == "failed"
             },

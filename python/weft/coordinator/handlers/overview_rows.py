@@ -103,19 +103,19 @@ def _with_lending(row: NodeOverview, lending: Lending | None) -> NodeOverview:
         lend_bytes_max=lending.lend_bytes_max,
         lends_since_ms=lending.lends_since_ms,
         spilled_bytes=lending.spilled_bytes,
-        on_battery=bool(lending.on_battery),
+        on_battery=lending.on_battery,
     )
 
 
 def describe_lending(state: State, heard: Mapping[NodeId, LastHeartbeat]) -> dict[NodeId, Lending]:
     """What nodes say about their offers, without those that simply lend all that they may."""
     return {
-        node_id: msgspec.convert(counters, Lending)
-        for node_id, (_, counters, _, _) in heard.items()
-        if counters.get("given_back_bytes")
-        or counters.get("spilled_bytes")
-        or counters.get("on_battery")
-        or ((node := state.nodes.get(node_id)) is not None and node.lend_bytes < counters.get("lend_bytes_max", 0))
+        node_id: lending
+        for node_id, beat in heard.items()
+        if (lending := beat.lending).given_back_bytes
+        or lending.spilled_bytes
+        or lending.on_battery
+        or ((node := state.nodes.get(node_id)) is not None and node.lend_bytes < lending.lend_bytes_max)
     }
 
 
@@ -127,7 +127,7 @@ def describe_busy(
     This runs every second over every node, so it makes rows only for those that are shown.
     """
     busy: list[tuple[float, float, NodeId]] = []
-    for node_id, (_, now, at_ms, earlier) in heard.items():
+    for node_id, (_, now, at_ms, earlier, _) in heard.items():
         # A node at rest reports the same counters again, so most nodes end here.
         if earlier is None or now == earlier.counters or at_ms <= earlier.at_ms or node_id in silent:
             continue
@@ -146,7 +146,7 @@ def describe_busy(
 def region_traffic(heard: Mapping[NodeId, LastHeartbeat], silent: Collection[NodeId]) -> Mapping[str, int]:
     """The bytes a second that lenders serve of each region that is in use, by its id."""
     rates = Counter[str]()
-    for node_id, (_, now, at_ms, earlier) in heard.items():
+    for node_id, (_, now, at_ms, earlier, _) in heard.items():
         if earlier is None or now == earlier.counters or at_ms <= earlier.at_ms or node_id in silent:
             continue
         for name, count in now.items():

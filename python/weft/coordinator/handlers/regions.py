@@ -33,7 +33,6 @@ from weft.model.node import Node
 from weft.model.region import SALVAGE_TORN, ExtentHeat, Region, RegionState, locate
 from weft.model.stripes import STRIPE_BYTES
 
-_NAMED_MAX: Final = 8
 """Nodes that an error names."""
 _TORN: Final = "a writer ended during a flush, so it mixes old and new pages"
 
@@ -57,26 +56,21 @@ class RegionHandlers:
         name = parse_region_name(call.body.name)
         refuse_dot_segment(name)
         await self._reachability.settle()
-        outdated = self._lenders_without_arrays() if call.body.array is not None else frozenset()
         command = PlanRegion(
             name=name,
             size_bytes=call.body.size_bytes,
             lenders_max=call.body.lenders,
             replicas=_replicas_of(call.body),
             temporary=call.body.temporary,
-            cut_off=self._reachability.cut_off() | outdated,
+            cut_off=self._reachability.cut_off(),
             avoided=self._beats.avoided,
             borrower=call.body.borrower,
             array=call.body.array,
         )
         try:
             answer = await self._writer.submit(command, call.cause)
-        except CapacityExceeded as error:
+        except CapacityExceeded:
             if not await self._lapsed.make_room():
-                if outdated:
-                    names = ", ".join(sorted(outdated)[:_NAMED_MAX])
-                    message = f"{error.message}. Nodes of older versions cannot hold arrays: upgrade Weft on {names}"
-                    raise CapacityExceeded(message, **error.facts) from None
                 raise
             answer = await self._writer.submit(command, call.cause)
         (event,) = answer.events
@@ -186,11 +180,6 @@ class RegionHandlers:
         if not await self._changes.until(lambda: not missing(), ATTACH_MS_MAX, lenders):
             message = f"{', '.join(missing())} did not confirm the seal in {ATTACH_MS_MAX} ms; seal {name!r} again"
             raise LenderSilent(message, nodes=missing())
-
-    def _lenders_without_arrays(self) -> frozenset[NodeId]:
-        nodes, reports = self._writer.state.nodes, self._beats.reports
-        outdated = (nodes.get(node_id) for node_id, report in reports.items() if not report.holds_arrays)
-        return frozenset(node.node_id for node in outdated if node is not None and node.lend_bytes)
 
     def _is_planned(self, name: RegionName) -> bool:
         state = self._writer.state

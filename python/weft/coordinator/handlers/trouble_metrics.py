@@ -94,7 +94,8 @@ class TroubleMetrics:
         return None if stats is None else int(stats.ram_free_mb) * MIB
 
     def _spilled_bytes(self, node: Node) -> int | None:
-        return self._count(node, "spilled_bytes")
+        heard = self._beats.heard.get(node.node_id)
+        return None if heard is None else heard.lending.spilled_bytes
 
     def _count(self, node: Node, name: str) -> int | None:
         heard = self._beats.heard.get(node.node_id)

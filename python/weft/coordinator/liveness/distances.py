@@ -1,6 +1,6 @@
 """The round-trip times and transfer volumes that each node last reported for a few of its peers.
 
-Nodes of earlier versions report every peer they have. Only the first `PEERS_REPORTED_MAX` per node are kept, so that
+A node may report any number of peers. Only the first `PEERS_REPORTED_MAX` per node are kept, so that
 work and answers grow with the number of nodes and not with the number of pairs. They are stored as the JSON that
 answers show: ten thousand nodes with sixteen peers each would be half a million objects for the garbage collector to
 visit.

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from weft.api.heartbeat import BEAT_WAIT_MS
+from weft.api.heartbeat import BEAT_WAIT_MS, Lending
 from weft.coordinator.liveness.stall_detector import StallDetector
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer, internal_cause
@@ -62,6 +62,7 @@ class LastHeartbeat(NamedTuple):
     counters: Mapping[str, int]
     at_ms: int
     before: "LastHeartbeat | None"
+    lending: Lending
 
 
 class Ended(Enum):
@@ -167,7 +168,7 @@ class Heartbeats:
         )
 
     def is_from_daemon(self, node_id: NodeId) -> bool:
-        """Whether the last heartbeat came from a `weft node` of any version: only these count their connections."""
+        """Whether the last heartbeat came from a `weft node`: only these count their connections."""
         return (heard := self._heard.get(node_id)) is not None and "connections_accepted" in heard.counters
 
     def is_late(self, node_id: NodeId) -> bool:
@@ -284,8 +285,9 @@ class Heartbeats:
         self._reports[node_id] = report
         self.count += 1
         self.numbers[node_id] = self.count
-        (self._avoided.add if counters.get("avoided") else self._avoided.discard)(node_id)
-        self._heard[node_id] = LastHeartbeat(report, counters, self._clock.monotonic_ms(), earlier)
+        lending = Lending.of_counters(counters)
+        (self._avoided.add if lending.avoided else self._avoided.discard)(node_id)
+        self._heard[node_id] = LastHeartbeat(report, counters, self._clock.monotonic_ms(), earlier, lending)
         self._mark_heard(node_id)
         self._changes.notice_beat(node_id)
         await self._settle(node_id, report)

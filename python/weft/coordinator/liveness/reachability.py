@@ -49,7 +49,7 @@ class Reachability:
         self._failed_at_ms: dict[NodeId, int] = {}
         """When some node last began to miss each node."""
         self._trying: set[NodeId] = set()
-        """The nodes that report which peers they cannot reach. Those of earlier versions do not."""
+        """The nodes that report which peers they cannot reach. Programs do not."""
         self._untried: dict[NodeId, int] = {}
         """Nodes with a new address that no neighbour has tried, and until when to wait for one."""
         self._version = 0

@@ -94,7 +94,7 @@ def machine_of(holder: str) -> str:
 
 
 def guest_of(holder: str) -> str:
-    """The guest in the name of an attachment's holder; empty for other programs, and those of earlier versions."""
+    """The guest in the name of an attachment's holder; empty for other programs."""
     return holder.rpartition(":")[2].rpartition("-")[0]
 
 

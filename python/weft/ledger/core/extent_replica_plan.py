@@ -261,11 +261,9 @@ def _keeps_flushed_content(region: Region, extent: Extent, replica: Replica, see
 
 
 def _may_copy(region: Region, extent: Extent, node: Node, seen: Seen) -> bool:
-    """Whether a node's version can hold an extent, and it has nothing left of an earlier copy, which may be stale."""
+    """Whether a node has reported that it has nothing left of an earlier copy of an extent, which may be stale."""
     report, place = seen.reports.get(node.node_id), (region.region_id, extent.index)
     if report is None or report.incarnation != node.incarnation:
-        return False
-    if region.array is not None and not report.holds_arrays:
         return False
     return not any(place in known for known in (report.ready, report.reserved, report.failed))
 

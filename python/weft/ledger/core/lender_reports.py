@@ -41,7 +41,6 @@ class LenderReport(msgspec.Struct, frozen=True, kw_only=True):
     torn: Mapping[tuple[RegionId, int], int] = {}
     provisional: frozenset[tuple[RegionId, int]] = frozenset()
     unsettled: frozenset[tuple[RegionId, int]] = frozenset()
-    holds_arrays: bool = False
 
     def mentions(self, region_id: RegionId) -> bool:
         """Whether the node still holds extents of a region."""

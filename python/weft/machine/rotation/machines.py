@@ -37,7 +37,7 @@ class Machine:
 
     @property
     def is_removed(self) -> bool:
-        """Whether the whole machine is removed. Version 0.4 removes only its node."""
+        """Whether the whole machine is removed. In a log of 0.4, only its node is."""
         return bool(self.removed) and all(one.status == "removed" for one in self.nodes)
 
 

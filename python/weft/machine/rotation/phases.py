@@ -18,7 +18,7 @@ from weft.client import Client
 from weft.ledger.publisher_key import PublisherKey
 from weft.machine.rotation.recipients import as_recipient, choose, is_keyless, remaining
 from weft.model.access import Recipient, Rotation, fingerprint
-from weft.model.errors import Failed, RouteNotFound
+from weft.model.errors import Failed
 from weft.model.keyring import Keyring, Phase, secret_id, serial_of, successor
 from weft.model.signing_keys import SigningKey
 from weft.model.wording import name_some
@@ -45,19 +45,11 @@ class Plan(NamedTuple):
     begun: Rotation | None
 
 
-def read_status(client: Client) -> SecretStatus:
-    """The holders of the secret. Raises CommandFailed if the coordinator is too old to know them."""
-    try:
-        return client.show_secret_status()
-    except RouteNotFound:
-        raise CommandFailed("the coordinator is version 0.3 or earlier; upgrade it. Nothing was changed") from None
-
-
 def settled_status(client: Client, clock: SyncClock) -> SecretStatus:
     """The status, once every machine that may be running has had the time to report."""
     ends_s = clock.now_s() + _REPORTS_S
     while True:
-        status = read_status(client)
+        status = client.show_secret_status()
         is_awaited = any(
             is_keyless(one) or (one.kind, one.status) == ("coordinator", "offline") for one in status.holders
         )

@@ -55,8 +55,8 @@ def choose(
     """The online processes of this machine and of the named ones, or of all. Raises CommandFailed."""
     if not force and (keyless := [title(one) for one in holders if is_keyless(one)]):
         raise CommandFailed(
-            f"{name_some(keyless)} cannot receive a secret: Weft there is version 0.3 or earlier, or has no writable "
-            "data directory. Upgrade it, or drain and remove it; --force locks it out. Nothing was changed"
+            f"{name_some(keyless)} cannot receive a secret: Weft there has no writable data directory. "
+            "Give it one, or drain and remove it; --force locks it out. Nothing was changed"
         )
     machines = machines_of(holders)
     removed = _left_out(machines, names, force=force) - {own_key}
@@ -198,7 +198,7 @@ def warnings(status: SecretStatus, recipients: Collection[Recipient]) -> Iterato
     if lenders := {one.name for one in status.holders if one.held_bytes} - {one.node_id for one in recipients}:
         yield f"The memory of regions on {name_some(lenders)} is unreachable until it gets the new secret."
     accounts = {one.report.actor for one in status.holders if one.key in keys and one.report is not None}
-    if programs := {one or "clients of version 0.3 or earlier" for one in status.borrowers if one not in accounts}:
+    if programs := {one or "unnamed users" for one in status.borrowers if one not in accounts}:
         yield f"Programs of {name_some(programs)} have used regions lately. They do not get the secret, and would fail."
 
 
