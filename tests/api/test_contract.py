@@ -24,7 +24,8 @@ from weft.runtime import telemetry
 GOLDEN = Path(__file__).parent / "openapi.json"
 WITH_BODY = [route for route in ROUTES if route.body is not None]
 WITH_FIELDS = [route for route in WITH_BODY if msgspec.inspect.type_info(route.body).fields]  # type: ignore[attr-defined]
-STRICT = [route for route in WITH_BODY if route.family is Family.WEFT]
+REPORTS = {"beat", "tell_faults", "tell_refusals", "report_coordinator_engines", "report_keyring"}
+STRICT = [route for route in WITH_BODY if route.family is Family.WEFT and route.operation not in REPORTS]
 
 FINITE = [route for route in ROUTES if route.operation != "watch_events"]  # A stream has separate tests.
 KEYS = {
@@ -109,13 +110,23 @@ async def test_too_large_body_is_refused() -> None:
     await check_where_served(WITH_BODY, check)
 
 
-async def test_wefts_own_routes_refuse_unknown_fields() -> None:
+async def test_wefts_own_commands_refuse_unknown_fields() -> None:
     async def check(client: ApiClient, route: Route) -> None:
         answer = await client(route.method, path(route), {"colour": "blue"})
         assert answer.status_code == 422
         assert "colour" in answer.json()["error"]
 
     await check_each(STRICT, check)
+
+
+async def test_reports_ignore_unknown_fields() -> None:
+    async def check(client: ApiClient, route: Route) -> None:
+        answer = await client(route.method, path(route), {"colour": "blue"})
+        assert "colour" not in answer.text
+
+    reports = [route for route in WITH_BODY if route.operation in REPORTS]
+    assert len(reports) == len(REPORTS)
+    await check_each(reports, check)
 
 
 async def test_route_requires_token_if_configured() -> None:

@@ -142,4 +142,4 @@ def test_clones_and_programs_that_cannot_follow_are_named():
     status = status_of(holders, borrowers=["weft@bob", "guest@bob", None])
     clone, programs = warnings(status, chosen(holders[1:], []))
     assert "node laptop has the same key" in clone
-    assert [name in programs for name in ("weft@bob", "guest@bob", "0.3 or earlier")] == [False, True, True]
+    assert [name in programs for name in ("weft@bob", "guest@bob", "unnamed users")] == [False, True, True]

@@ -16,6 +16,7 @@ from weft.ledger.journal import MemoryJournal
 from weft.model.errors import Disconnected, NotTheWriter, Unavailable, Unreachable
 
 WRITER = "http://10.0.0.2:8080"
+OF_THE_CLUSTER = {"weft-cluster": "ours"}
 
 
 def refusal_of_follower(writer: str = WRITER, family: str = "cluster") -> Any:
@@ -105,7 +106,7 @@ def test_token_for_https_is_not_sent_over_http(first: str, second: str) -> None:
     def reply(request: httpx.Request) -> httpx.Response:
         asked.append(f"{request.url.scheme}://{request.url.netloc.decode()}")
         body = DELETED if len(asked) > 1 else refusal_of_follower()
-        return httpx.Response(body.status, content=body.body)
+        return httpx.Response(body.status, headers=OF_THE_CLUSTER, content=body.body)
 
     made = client(SyncHttpxHttp(first, transport=httpx.MockTransport(reply)), FakeClock())  # type: ignore[arg-type]
     made.remove_node(node_id=3)
@@ -138,7 +139,9 @@ def test_client_reaches_writer_through_follower() -> None:
             self._transports = {name: httpx.ASGITransport(app=app) for name, app in apps.items()}
 
         async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-            return await self._transports[request.url.host].handle_async_request(request)
+            response = await self._transports[request.url.host].handle_async_request(request)
+            response.headers.update(OF_THE_CLUSTER)  # The server adds it, not the application.
+            return response
 
     async def scenario() -> None:
         journal = Shared()

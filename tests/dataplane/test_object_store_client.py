@@ -33,7 +33,7 @@ class SlowLink:
     def __init__(self) -> None:
         self.kept = threading.Event()
 
-    def ask(self, topic: int, question: bytes, *, timeout_ms: int | None = None) -> bytes:
+    def ask(self, topic: int, question: bytes, *, timeout: float | None = None) -> bytes:
         return encode(self._answer(decode_request(question)))
 
     def _answer(self, request: Any) -> Answer:
