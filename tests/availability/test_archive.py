@@ -77,7 +77,8 @@ def test_blob_is_synced_before_and_after_rename(tmp_path: Path, monkeypatch: pyt
     sync, rename = os.fsync, Path.replace
 
     def record_sync(descriptor: int) -> None:
-        done.append(f"sync {Path(f'/proc/self/fd/{descriptor}').readlink().name.partition('.')[0]}")
+        path = Path(f"/proc/self/fd/{descriptor}").readlink()
+        done.append(f"sync {path.name}" if path.is_dir() else f"sync {path.read_bytes()!r}")
         sync(descriptor)
 
     def record_rename(path: Path, target: Path) -> Path:
@@ -91,7 +92,7 @@ def test_blob_is_synced_before_and_after_rename(tmp_path: Path, monkeypatch: pyt
         monkeypatch.undo()
 
     run(tmp_path, scenario)
-    assert done[:2] == [f"sync {COMMITMENT}", f"rename {COMMITMENT}"]
+    assert done[:2] == [f"sync {BLOB!r}", f"rename {COMMITMENT}"]
     assert sorted(done[2:]) == sorted([f"sync {COMMITMENT[:2]}", "sync blobs"])
 
 

@@ -19,7 +19,7 @@ from weft.model.errors import Misconfigured
 from weft.model.grant import http_token
 from weft.model.keyring import Keyring
 from weft.model.remedy import with_remedy
-from weft.runtime.files import sync_directory
+from weft.runtime.files import replacing, sync_directory
 from weft.runtime.secret_socket import fetch_secret
 
 SECRET_FILE_BYTES: Final = 32
@@ -184,17 +184,9 @@ def create_secret(directory: Path) -> bytes:
 
 
 def _create_secret(path: Path) -> None:
-    draft = path.with_name(f"{SECRET_FILE}.{secrets.token_hex(8)}")
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    try:
-        with os.fdopen(descriptor, "w") as file:
-            file.write(secrets.token_hex(SECRET_FILE_BYTES) + "\n")
-            file.flush()
-            os.fsync(file.fileno())
-        _rename_new(draft, path)
-        sync_directory(path.parent)
-    finally:
-        draft.unlink(missing_ok=True)
+    with replacing(path, rename=_rename_new) as file:
+        file.write(f"{secrets.token_hex(SECRET_FILE_BYTES)}\n".encode())
+    sync_directory(path.parent)
 
 
 def _rename_new(draft: Path, path: Path) -> None:

@@ -24,7 +24,7 @@ from weft.model.ids import NodeId, parse_node_id
 from weft.model.remedy import with_remedy
 from weft.model.text_files import decode_text
 from weft.runtime.bounded_files import read_regular
-from weft.runtime.files import sync_directory
+from weft.runtime.files import replace_file
 
 MACHINE_FILE: Final = "machine.json"
 SETTINGS_BYTES_MAX: Final = 1 << 20
@@ -116,23 +116,10 @@ def service_user(directory: Path) -> int | None:
 def replace_private_file(path: Path, content: bytes, *, owner: int | None = None) -> None:
     """Write a file that only this user or `owner` can read, whole or not at all. Raises `Misconfigured`."""
     check_disk(path.parent)
-    draft = path.with_name(f"{path.name}.{os.getpid()}")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        # The directory's owner may have put a link there, which root must not follow.
-        draft.unlink(missing_ok=True)
-        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            if owner is not None:
-                os.fchown(descriptor, owner, -1)
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        draft.replace(path)
-        sync_directory(path.parent)
+        replace_file(path, content, owner=owner)
     except OSError as error:
-        with contextlib.suppress(OSError):
-            draft.unlink()
         raise Misconfigured(
             with_remedy(f"cannot write {path}: {error.strerror}", error.errno, ends=True), variable="WEFT_DATA_DIR"
         ) from error

@@ -1,17 +1,44 @@
 """Helpers to replace files durably, to sync directories and to lock files."""
 
+import contextlib
 import fcntl
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import BinaryIO
 
 
-def replace_file(path: Path, content: bytes) -> None:
-    """Write a file that only this user can read. After a crash it has its old content or the new one, and no other."""
-    draft = path.with_suffix(".new")
-    write_synced(draft, [content])
-    draft.replace(path)
+def replace_file(path: Path, content: bytes, *, owner: int | None = None) -> None:
+    """Write a file that only this user or `owner` can read. After a crash it has its old content or the new one."""
+    with replacing(path) as file:
+        if owner is not None:
+            os.fchown(file.fileno(), owner, -1)
+        file.write(content)
     sync_directory(path.parent)
+
+
+@contextlib.contextmanager
+def replacing(
+    path: Path, *, mode: int = 0o600, rename: Callable[[Path, Path], object] | None = None
+) -> Iterator[BinaryIO]:
+    """Yield a new file, which is synced and renamed to `path` after the block. An exception leaves `path` as it was.
+
+    The umask applies to `mode`. The new name survives a power cut only after `sync_directory`. `rename` takes the
+    place of `Path.replace`.
+    """
+    # Without the target's name, which may be as long as the file system allows.
+    draft = path.with_name(f".weft-{os.getpid()}.{os.urandom(4).hex()}")
+    # O_EXCL follows no link that the directory's owner may have put there.
+    descriptor = os.open(draft, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            os.fsync(descriptor)
+        (rename or Path.replace)(draft, path)
+    finally:
+        with contextlib.suppress(OSError):
+            draft.unlink()
 
 
 def write_synced(path: Path, parts: Iterable[bytes]) -> None:

@@ -22,7 +22,7 @@ from weft.client.objects.temporary_files import full_disk_explained, temporary_f
 from weft.model.decoding import decode_count
 from weft.model.errors import BadArgument, WeftError
 from weft.model.object import CHUNK_BYTES
-from weft.runtime.files import sync_directory
+from weft.runtime.files import replacing, sync_directory
 
 Fill = Callable[[int], None]
 """Writes the whole content to the file of a descriptor, and verifies it if it has a hash. May write in any order."""
@@ -165,25 +165,16 @@ def _reserve(file: BinaryIO, size_bytes: int) -> None:
 
 
 def _replace(fill: Fill, target: Path, before: os.stat_result | None) -> None:
-    # Without the target's name, which may be as long as the file system allows.
-    draft = target.with_name(f".weft-{os.getpid()}.{os.urandom(4).hex()}")
-    # The kernel applies the umask.
-    descriptor = os.open(draft, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o666)
-    try:
-        with open(descriptor, "wb", buffering=0) as file:  # noqa: PTH123 - it is a descriptor.
-            fill(file.fileno())
-            if before is not None:
-                # Only root may give a file to another user.
-                with contextlib.suppress(PermissionError):
-                    os.fchown(file.fileno(), before.st_uid, before.st_gid)
-                os.fchmod(file.fileno(), stat.S_IMODE(before.st_mode))
-            os.fsync(file.fileno())
-        draft.replace(target)
-        # Some file systems cannot sync a folder. The file is complete in any case.
-        with contextlib.suppress(OSError):
-            sync_directory(target.parent)
-    finally:
-        draft.unlink(missing_ok=True)
+    with replacing(target, mode=0o666) as file:
+        fill(file.fileno())
+        if before is not None:
+            # Only root may give a file to another user.
+            with contextlib.suppress(PermissionError):
+                os.fchown(file.fileno(), before.st_uid, before.st_gid)
+            os.fchmod(file.fileno(), stat.S_IMODE(before.st_mode))
+    # Some file systems cannot sync a folder. The file is complete in any case.
+    with contextlib.suppress(OSError):
+        sync_directory(target.parent)
 
 
 @contextlib.contextmanager

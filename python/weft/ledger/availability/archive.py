@@ -10,7 +10,6 @@ their positions, as far back as the layer goes.
 """
 
 import asyncio
-import os
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from weft.ledger.availability.layer import Commitment, commit_to
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
 from weft.runtime.durable_sqlite import opening
-from weft.runtime.files import replace_file, sync_directory, write_synced
+from weft.runtime.files import replace_file, replacing, sync_directory
 
 INDEX_NAME: Final = "index.sqlite"
 _OWNER_NAME: Final = "place"
@@ -208,9 +207,8 @@ class Archive:
                 if not path.parent.exists():
                     path.parent.mkdir(mode=0o700, exist_ok=True)
                     folders.add(self._blobs)
-                draft = path.with_suffix(f".{os.getpid()}.new")
-                write_synced(draft, [blob])
-                draft.replace(path)
+                with replacing(path) as file:
+                    file.write(blob)
                 folders.add(path.parent)
             for folder in folders:
                 sync_directory(folder)

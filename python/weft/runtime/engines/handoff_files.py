@@ -36,6 +36,7 @@ from weft.model.engine_pool import (
 from weft.model.shortening import shortened
 from weft.model.text_files import strip_mark
 from weft.runtime.bounded_files import read_regular
+from weft.runtime.files import replacing
 
 FILE_BYTES_MAX: Final = 65_536
 """A handoff file has a few hundred bytes. A much longer file is something else."""
@@ -234,10 +235,9 @@ def write_handoff(directory: Path, handoff: Handoff) -> Path:
     """Write a handoff file atomically: under another name first, then renamed."""
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{handoff.pool_id}-{handoff.replica_id}.json"
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
     fields: Mapping[str, Any] = msgspec.to_builtins(handoff)
-    draft.write_bytes(msgspec.json.encode({name: value for name, value in fields.items() if value is not None}))
-    draft.replace(path)
+    with replacing(path, mode=0o666) as file:
+        file.write(msgspec.json.encode({name: value for name, value in fields.items() if value is not None}))
     return path
 
 
