@@ -1,6 +1,8 @@
 """The emergency layer, the memory layer, retries, and the HTTP client that layers share."""
 
 import asyncio
+import errno
+import gzip
 import io
 import socket
 from collections.abc import Awaitable, Callable
@@ -172,6 +174,23 @@ def test_too_long_answer_is_cut_off() -> None:
     with pytest.raises(Disconnected, match="more than 10 bytes"):
         request(long)
     assert request(long, answer_bytes_max=11).body == b"x" * 11
+
+
+def test_compressed_answer_is_not_inflated() -> None:
+    async def compressed(asked: httpx.Request) -> httpx.Response:
+        assert asked.headers["accept-encoding"] == "identity"
+        return httpx.Response(200, headers={"content-encoding": "gzip"}, content=gzip.compress(b"x"))
+
+    with pytest.raises(Disconnected, match="a compressed body"):
+        request(compressed)
+
+
+def test_lack_of_descriptors_is_named() -> None:
+    async def exhausted(_: httpx.Request) -> httpx.Response:
+        raise httpx.ConnectError("no") from OSError(errno.EMFILE, "Too many open files")
+
+    with pytest.raises(Unreachable, match="Too many open files; raise its limits"):
+        request(exhausted)
 
 
 def test_slow_answer_times_out() -> None:

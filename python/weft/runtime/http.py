@@ -11,12 +11,11 @@ import asyncio
 import ssl
 from collections.abc import Mapping
 from functools import partial
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from weft.model.constants import CONNECT_MS_MAX
-from weft.model.errors import Disconnected, Failed, TimedOut, Unreachable, WeftError
+from weft.model.errors import WeftError
 from weft.model.url_redaction import redact
 from weft.runtime.http_pool import HttpPool
 from weft.runtime.interfaces import Answer
@@ -53,36 +52,21 @@ class HttpxHttp:
         answer_bytes_max: int,
     ) -> Answer:
         """Send a request and read the whole answer. The timeout covers all of it, however slowly it arrives."""
+        from weft.runtime.http_transport import send_bounded, transport_failure
         from weft.runtime.httpx_import import httpx
 
-        timeout_s, shown = timeout_ms / 1_000, redact(url)
+        timeout_s = timeout_ms / 1_000
         timeout = httpx.Timeout(timeout_s, connect=min(timeout_s, CONNECT_MS_MAX / 1_000))
+        call = {"method": method, "url": url, "headers": dict(headers), "content": body, "timeout": timeout}
         try:
-            async with asyncio.timeout(timeout_s):
-                async with (
-                    self._pool_of(url).lease(timeout_s) as client,
-                    client.stream(method, url, headers=dict(headers), content=body, timeout=timeout) as got,
-                ):
-                    parts: list[bytes] = []
-                    size_bytes = 0
-                    async for part in got.aiter_bytes():
-                        size_bytes += len(part)
-                        if size_bytes > answer_bytes_max:
-                            raise Disconnected(
-                                f"{shown} responded to {method} with more than {answer_bytes_max} bytes", url=shown
-                            )
-                        parts.append(part)
-                    lower = {name.lower(): value for name, value in got.headers.items()}
-                    return Answer(got.status_code, MappingProxyType(lower), b"".join(parts))
-        except TimeoutError as error:
-            raise TimedOut(f"{shown} did not respond to {method} within {timeout_s:g} s", url=shown) from error
-        except (httpx.HTTPError, httpx.InvalidURL) as error:
-            raise _failure(error, method, shown, timeout_s) from error
+            async with asyncio.timeout(timeout_s), self._pool_of(url).lease(timeout_s) as client:
+                return await send_bounded(client, call, timeout_s, answer_bytes_max)
         except WeftError:
             raise
+        # httpx passes on errors of the libraries below it, such as anyio's AttributeError for an early reset.
         except Exception as error:
-            # httpx passes on errors of the libraries below it, such as anyio's AttributeError for an early reset.
-            raise Disconnected(f"the connection to {shown} failed during {method}: {error!r}", url=shown) from error
+            failure = transport_failure(error, server="a server", url=redact(url), request=method, timeout_s=timeout_s)
+            raise failure from error
 
     async def close(self) -> None:
         """Close all connection pools."""
@@ -108,19 +92,3 @@ class HttpxHttp:
             connect = partial(httpx.AsyncClient, transport=self._transport, verify=context, trust_env=False)
             pool = self._pools[server] = HttpPool(connect, LAYER_CONNECTIONS_MAX)
         return pool
-
-
-def _failure(error: "httpx.HTTPError | httpx.InvalidURL", method: str, url: str, timeout_s: float) -> Failed:
-    """Convert an httpx error. The class tells the caller whether the request may have arrived."""
-    from weft.runtime.https import tls_failure
-    from weft.runtime.httpx_import import httpx
-
-    if (refused := tls_failure(error, url)) is not None:
-        return Unreachable(refused, url=url)
-    match error:
-        case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.PoolTimeout() | httpx.InvalidURL():
-            return Unreachable(f"cannot reach a server at {url}", url=url)
-        case httpx.TimeoutException():
-            return TimedOut(f"{url} did not respond to {method} within {timeout_s:g} s", url=url)
-        case _:
-            return Disconnected(f"the connection to {url} closed during {method}", url=url)

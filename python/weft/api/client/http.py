@@ -1,15 +1,13 @@
 """Sends the client's requests with httpx. No other file of this package uses httpx."""
 
-import errno
 import os
 import socket
 import ssl
 import threading
 import weakref
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from msgspec import structs
@@ -20,11 +18,12 @@ from weft.api.client.interfaces import AsyncStreamed, Request, Response, Streame
 from weft.api.client.own_actor import own_actor
 from weft.config import advice_for_second_user, is_loopback, read_authorities
 from weft.model.actor import ACTOR_HEADER
-from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
+from weft.model.errors import BadToken, Disconnected, Failed, Unreachable, WeftError
 from weft.model.keyring import Keyring
 from weft.model.remedy import MTU_REMEDY
 from weft.model.url_redaction import redact
-from weft.runtime.https import causes_of, common_authorities, tls_failure
+from weft.runtime.http_transport import headers_of, send_bounded, transport_failure
+from weft.runtime.https import causes_of, common_authorities
 from weft.runtime.httpx_import import httpx
 
 # Most programs have no event loop, and start sooner without asyncio.
@@ -35,8 +34,6 @@ if TYPE_CHECKING:
 
 # A waiting heartbeat holds one connection, and so does each thread that sends requests; more than this is a leak.
 _CONNECTIONS_MAX = 32
-# Errors when this machine lacks resources for a connection: no byte of the request was sent.
-_RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
 
 _UNTRUSTED_BYTES_MAX: Final = 16 << 20
 
@@ -108,7 +105,7 @@ class SyncHttpxHttp:
             self._encryption.learn(answer.headers, is_verified=security.kind != "plain")
             self._stream_owners[answer] = os.getpid()
             try:
-                yield Streamed(status=answer.status_code, headers=_headers(answer), parts=answer.iter_bytes())
+                yield Streamed(status=answer.status_code, headers=headers_of(answer), parts=answer.iter_bytes())
             finally:
                 del self._stream_owners[answer]
 
@@ -213,7 +210,7 @@ class AsyncHttpxHttp:
             ):
                 attempt.is_answered = True
                 self._encryption.learn(answer.headers, is_verified=security.kind != "plain")
-                yield AsyncStreamed(status=answer.status_code, headers=_headers(answer), parts=answer.aiter_bytes())
+                yield AsyncStreamed(status=answer.status_code, headers=headers_of(answer), parts=answer.aiter_bytes())
 
     async def _probe(self, request: Request, timeout_s: float) -> None:
         if self._encryption.needs_probe(request) and self._transport is None:
@@ -228,7 +225,8 @@ class AsyncHttpxHttp:
                 if self._is_trusted:
                     response = _response(await client.request(**call))
                 else:
-                    response = await _bounded_response(client, call, timeout_s)
+                    answer = await send_bounded(client, call, timeout_s, _UNTRUSTED_BYTES_MAX)
+                    response = Response(status=answer.status, headers=answer.headers, body=answer.body)
         self._encryption.learn(response.headers, is_verified=security.kind != "plain")
         return response
 
@@ -374,61 +372,28 @@ def _trusted() -> ssl.SSLContext:
 
 
 def _response(answer: httpx.Response) -> Response:
-    return Response(status=answer.status_code, headers=_headers(answer), body=answer.content)
-
-
-async def _bounded_response(client: httpx.AsyncClient, call: dict[str, Any], timeout_s: float) -> Response:
-    """httpx's own timeout applies to each read, and it decompresses a body to any size."""
-    import asyncio
-
-    body, headers = bytearray(), call["headers"] | {"accept-encoding": "identity"}
-    try:
-        async with asyncio.timeout(timeout_s), client.stream(**call | {"headers": headers}) as answer:
-            async for part in answer.aiter_raw():
-                body += part
-                if len(body) > _UNTRUSTED_BYTES_MAX:
-                    raise httpx.ReadError("the response is too large")
-    except TimeoutError as error:
-        raise httpx.ReadTimeout("the response did not end in time") from error
-    return Response(status=answer.status_code, headers=_headers(answer), body=bytes(body))
-
-
-def _headers(answer: httpx.Response) -> Mapping[str, str]:
-    return MappingProxyType({name.lower(): value for name, value in answer.headers.items()})
+    return Response(status=answer.status_code, headers=headers_of(answer), body=answer.content)
 
 
 def _failure(error: Exception, request: Request, url: str, timeout_s: float) -> Failed:
-    """The exception for a transport error. Its class tells the caller whether the request may have arrived."""
-    shortage = _resource_shortage(error)
-    if shortage is not None:
+    """The exception for a transport error, with the remedies for a coordinator."""
+    is_remote = not is_loopback(httpx.URL(url).host)
+    if is_remote and isinstance(error, httpx.ConnectTimeout) and "handshake" in str(error):
+        # The first message of a handshake with a post-quantum key fills more than one packet.
         return Unreachable(
-            f"this process cannot open a connection to the coordinator at {url}: {shortage}; raise its limits "
-            "(ulimit -n), or close files and connections",
+            f"cannot reach the coordinator at {url}: it accepts connections, but its TLS handshake does not end. "
+            f"Either it is paused or overloaded, or the network drops large packets. {MTU_REMEDY}",
             url=url,
         )
-    if (refused := tls_failure(error, url)) is not None:
-        return Unreachable(refused, url=url)
-    match error:
-        case httpx.ConnectTimeout() if "handshake" in str(error) and not is_loopback(httpx.URL(url).host):
-            # The first message of a handshake with a post-quantum key fills more than one packet.
-            return Unreachable(
-                f"cannot reach the coordinator at {url}: it accepts connections, but its TLS handshake does not end. "
-                f"Either it is paused or overloaded, or the network drops large packets. {MTU_REMEDY}",
-                url=url,
-            )
-        case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.PoolTimeout():
-            return Unreachable(
-                f"cannot reach the coordinator at {url}; {remedy_without_answer(url)}", url=url, is_silent=True
-            )
-        case httpx.TimeoutException():
-            return TimedOut(
-                f"the coordinator at {url} did not respond to {request.method} {request.target} within "
-                f"{timeout_s:.0f} s" + ("" if is_loopback(httpx.URL(url).host) else _LARGE_PACKETS)
-            )
-        case _:
-            return Disconnected(
-                f"the connection to the coordinator at {url} closed during {request.method} {request.target}"
-            )
+    return transport_failure(
+        error,
+        server="the coordinator",
+        url=url,
+        request=f"{request.method} {request.target}",
+        timeout_s=timeout_s,
+        if_silent=f"; {remedy_without_answer(url)}",
+        if_slow=_LARGE_PACKETS if is_remote else "",
+    )
 
 
 def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
@@ -447,12 +412,4 @@ def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
                 "in front of it an https:// address; WEFT_ENCRYPTION=off sends requests unencrypted",
                 url=url,
             )
-    return None
-
-
-def _resource_shortage(error: BaseException) -> str | None:
-    """The kernel's error message if this machine lacks resources."""
-    for one in causes_of(error):
-        if isinstance(one, OSError) and one.errno in _RESOURCE_ERRNOS:
-            return one.strerror
     return None
