@@ -135,11 +135,12 @@ def test_client_token_is_configured_or_derived_from_secret(tmp_path: Path) -> No
     assert client_token({**env, "WEFT_SECRET": "s", "WEFT_TOKENS": "new,old"}) == "new"
 
 
-def test_secret_with_half_a_letter_is_refused(tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-32", "cp1252"])
+def test_secret_in_another_encoding_is_refused(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "secret"
-    path.write_bytes(b"\xff\xfe\x00")
+    path.write_text("schlüssel", encoding)
     path.chmod(0o600)
-    with pytest.raises(Misconfigured, match="UTF-16"):
+    with pytest.raises(Misconfigured, match="save it as UTF-8, not as UTF-16"):
         find_secret({}, tmp_path)
 
 
@@ -295,8 +296,6 @@ def test_files_are_read_in_encoding_that_their_mark_names(tmp_path: Path) -> Non
     assert find_secret({"WEFT_DATA_DIR": str(tmp_path)}) == b"a secret"
     tokens.write_bytes(codecs.BOM_UTF8 + b"one\r\ntwo\r\n")
     assert read_token_file(tokens) == ("one", "two")
-    tokens.write_text("one", encoding="utf-16")
-    assert read_token_file(tokens) == ("one",)
     tokens.write_text("schlüssel", encoding="latin-1")
     with pytest.raises(Misconfigured, match="it is not valid UTF-8; save it as UTF-8"):
         read_token_file(tokens)

@@ -49,9 +49,8 @@ def test_empty_settings_say_how_to_return(tmp_path: Path, file: str, remedy: str
         config.read_machine(tmp_path)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_settings_may_have_a_byte_order_mark(tmp_path: Path, encoding: str) -> None:
-    (tmp_path / "machine.json").write_text('{"port": 9}', encoding)
+def test_settings_may_have_a_byte_order_mark(tmp_path: Path) -> None:
+    (tmp_path / "machine.json").write_text('{"port": 9}', "utf-8-sig")
     assert config.read_machine(tmp_path) == config.MachineSettings(port=9)
 
 

@@ -150,7 +150,8 @@ def test_each_authority_in_a_file_is_trusted(tmp_path: Path) -> None:
     assert context.cert_store_stats()["x509_ca"] == 2
     assert read_authorities({}) is None
     path.write_text(authorities[0], encoding="utf-16")
-    assert read_authorities({"SSL_CERT_FILE": str(path)}) is not None
+    with pytest.raises(Misconfigured, match=r"^SSL_CERT_FILE: .* save it as UTF-8"):
+        read_authorities({"SSL_CERT_FILE": str(path)})
     path.write_text("no certificate")
     with pytest.raises(Misconfigured, match=r"^SSL_CERT_FILE: .* has no PEM certificate"):
         read_authorities({"SSL_CERT_FILE": str(path)})

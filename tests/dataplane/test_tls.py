@@ -139,8 +139,8 @@ def test_key_with_a_password_is_refused_with_the_remedy(authority: Authority, he
 
 @pytest.mark.parametrize(
     ("indent", "line_end", "encoding"),
-    [("    ", "\n", "utf-8"), ("", "  \r\n", "utf-8-sig"), ("", "\r\n", "utf-16")],
-    ids=["from YAML", "from Notepad", "from PowerShell"],
+    [("    ", "\n", "utf-8"), ("", "  \r\n", "utf-8-sig")],
+    ids=["from YAML", "from Notepad"],
 )
 def test_pem_is_accepted_as_editors_save_it(authority: Authority, indent: str, line_end: str, encoding: str) -> None:
     def saved(pem: str) -> bytes:

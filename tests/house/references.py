@@ -38,6 +38,7 @@ If a value is invalid, the process names the variable and exits with status 2 (c
 - Surrounding whitespace, a byte-order mark and one pair of quotes are stripped, since `docker --env-file` and editors
   leave them in. To keep quotes, use two pairs. Quotes in the cluster secret are never stripped, so a coordinator
   warns about a quoted `WEFT_SECRET`. A shell removes such quotes and `docker --env-file` does not, so leave them out.
+- Files with secrets, tokens, certificates or settings must be UTF-8, with or without a byte-order mark.
 - `~` expands to the home directory.
 - A `COORDINATOR_PORT` such as `tcp://10.0.0.1:8080`, which Kubernetes sets for a service named `coordinator`,
   is ignored.

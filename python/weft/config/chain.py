@@ -18,7 +18,7 @@ from weft.model.constants import COORDINATOR_PORT, GIB
 from weft.model.decoding import decode_json
 from weft.model.errors import Misconfigured
 from weft.model.sizes import format_size
-from weft.model.text_files import strip_mark
+from weft.model.text_files import decode_text
 from weft.runtime.bounded_files import read_regular
 
 CHAIN_FILE: Final = "chain.json"
@@ -50,7 +50,7 @@ def stored_chain(directory: Path) -> Chain | None:
 def read_chain(path: Path) -> Chain:
     """The chain, also if it has earlier rules: see `check_rules`. Raises `Misconfigured`."""
     try:
-        text = strip_mark(read_regular(path, CHAIN_BYTES_MAX))
+        text = decode_text(read_regular(path, CHAIN_BYTES_MAX))
         if (rules := decode_json(text, _Version).rules) > RULES:
             message = f"{path} needs version {rules} of the chain's rules, and this Weft has {RULES}"
             raise Misconfigured(f"{message}; install the version of Weft that founded it", variable=VARIABLE)

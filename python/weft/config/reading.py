@@ -2,7 +2,7 @@
 
     WEFT_RDMA="auto" in a file for `docker --env-file`      the quotes arrive with the value
     a secret that was read from a file                      a line end follows it
-    a file saved by Notepad or PowerShell                   begins with a byte-order mark, or is UTF-16
+    a file saved by Notepad                                 begins with a byte-order mark
     --data-dir=~/weft                                       the shell leaves ~ as it is
     COORDINATOR_PORT=tcp://10.0.0.1:8080                    set by Kubernetes, for a service named `coordinator`
 

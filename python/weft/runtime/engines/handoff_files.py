@@ -34,7 +34,7 @@ from weft.model.engine_pool import (
     parse_device_mask,
 )
 from weft.model.shortening import shortened
-from weft.model.text_files import strip_mark
+from weft.model.text_files import decode_text
 from weft.runtime.bounded_files import read_regular
 from weft.runtime.files import replacing
 
@@ -144,7 +144,7 @@ class HandoffDirectory:
         if known is not None and known[0] == stamp:
             return known
         try:
-            check_nesting(content := strip_mark(read_regular(path, FILE_BYTES_MAX)))
+            check_nesting(content := decode_text(read_regular(path, FILE_BYTES_MAX)).encode())
             handoff = _decoder.decode(content)
         except OSError as error:
             self._note_failure(path, stamp, error.strerror or str(error))

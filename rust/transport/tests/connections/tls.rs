@@ -270,7 +270,8 @@ fn certificates_are_read_as_editors_save_them() {
     let tls = Tls::from_pem(roots.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes()).unwrap();
     tls.check().unwrap();
     let wide: Vec<u8> = [0xff, 0xfe].into_iter().chain(roots.encode_utf16().flat_map(u16::to_le_bytes)).collect();
-    Tls::from_pem(&wide, issued.certificate.as_bytes(), issued.key.as_bytes()).unwrap().check().unwrap();
+    let refusal = Tls::from_pem(&wide, issued.certificate.as_bytes(), issued.key.as_bytes()).unwrap_err().to_string();
+    assert!(refusal.contains("WEFT_TLS_CA") && refusal.contains("not as UTF-16"), "{refusal}");
 }
 
 #[test]

@@ -90,9 +90,9 @@ impl Tls {
         provider: CryptoProvider,
     ) -> Result<Self, TlsConfigError> {
         let wrong = |part: TlsPart| move |what: String| TlsConfigError { part, what };
-        let authority = clean_pem(authority);
-        let certificate = clean_pem(certificate);
-        let key = clean_pem(key);
+        let authority = clean_pem(authority).map_err(wrong(TlsPart::Authority))?;
+        let certificate = clean_pem(certificate).map_err(wrong(TlsPart::Certificate))?;
+        let key = clean_pem(key).map_err(wrong(TlsPart::Key))?;
         let mut roots = RootCertStore::empty();
         for root in certificates(&authority).map_err(wrong(TlsPart::Authority))? {
             roots.add(root).map_err(|error| wrong(TlsPart::Authority)(format!("holds no CA certificate: {error}")))?;
@@ -230,20 +230,11 @@ impl fmt::Debug for Tls {
 
 /// Removes what editors and `cat` leave in a PEM file: byte-order marks, also before the second certificate, spaces
 /// around lines, and a missing line end between two certificates.
-fn clean_pem(content: &[u8]) -> String {
-    let text = decode(content).replace('\u{feff}', "").replace("-----BEGIN", "\n-----BEGIN");
-    text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
-}
-
-/// Text in UTF-8, or in UTF-16 if the file begins with the mark of that.
-fn decode(content: &[u8]) -> String {
-    let number: fn([u8; 2]) -> u16 = match content {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(content).into_owned(),
-    };
-    let units: Vec<u16> = content.as_chunks::<2>().0.iter().map(|pair| number([pair[0], pair[1]])).collect();
-    String::from_utf16_lossy(&units)
+fn clean_pem(content: &[u8]) -> Result<String, String> {
+    let text = str::from_utf8(content)
+        .map_err(|_| "is not valid UTF-8; save it as PEM in UTF-8, not as UTF-16 or DER".to_owned())?;
+    let text = text.replace('\u{feff}', "").replace("-----BEGIN", "\n-----BEGIN");
+    Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n"))
 }
 
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -281,9 +272,7 @@ mod tests {
     fn fuzz_pem_files() {
         let authority = Authority::make(1 << 30, 1 << 30).unwrap();
         let own = Authority::of_key(&authority.key).unwrap().issue(&["a".to_owned()], 1 << 30, 1 << 30).unwrap();
-        let utf16 =
-            "\u{feff}".encode_utf16().chain(own.certificate.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-        weft_fuzz::fuzz(&[own.certificate.into_bytes(), utf16], |pem| {
+        weft_fuzz::fuzz(&[own.certificate.into_bytes()], |pem| {
             _ = Tls::from_pem(authority.certificate.as_bytes(), pem, own.key.as_bytes());
         });
     }
