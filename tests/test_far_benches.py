@@ -15,6 +15,8 @@ from benches.rounds import ProgramKilled, Sample
 
 from harness.interrupts import uninterrupted
 from harness.swap import file_area
+from weft.dataplane.cgroups import find_limiting_cgroups
+from weft.jobs.diagnostics.oom_kills import find_kill_counter
 from weft.jobs.swap.control_group import find_escaped_limit, find_swap_limit, groups_left, parent_group, task_limit
 from weft.model.errors import NotSupported
 
@@ -30,34 +32,51 @@ def test_job_gives_same_result_in_any_memory(name: str) -> None:
     assert len(results) == 1
 
 
-def test_limit_is_set_below_own_control_group(tmp_path: Path) -> None:
-    own = "4:memory:/session\n0::/user/scope\n"
-    (tmp_path / "session").mkdir()
-    assert parent_group(own, f"cgroup {tmp_path} cgroup rw,memory 0 0") == tmp_path / "session"
+def in_cgroups(root: Path, table: str) -> Path:
+    """Write this process's table of cgroups, and return their mount point."""
+    (root / "proc/self").mkdir(parents=True, exist_ok=True)
+    (root / "proc/self/cgroup").write_text(table)
+    return root / "sys/fs/cgroup"
 
-    # In version 2 a group with processes has no groups with limits; the nearest ancestor that does is used.
-    (tmp_path / "user/scope").mkdir(parents=True)
-    (tmp_path / "user/cgroup.subtree_control").write_text("cpu memory pids")
-    (tmp_path / "user/scope/cgroup.subtree_control").write_text("")
-    assert parent_group(own, f"cgroup2 {tmp_path} cgroup2 rw 0 0") == tmp_path / "user"
+
+@pytest.mark.parametrize(
+    ("controllers", "mounted"), [("memory", "memory"), ("cpu,memory", "cpu,memory"), ("cpu,memory", "memory")]
+)
+def test_all_parts_find_the_same_cgroup(tmp_path: Path, controllers: str, mounted: str) -> None:
+    group = in_cgroups(tmp_path, f"4:{controllers}:/session\n0::/user/scope\n") / mounted / "session"
+    group.mkdir(parents=True)
+    (group / "memory.oom_control").write_text("")
+    (group / "memory.limit_in_bytes").write_text("4096\n")
+    assert (parent_group(tmp_path), groups_left(tmp_path)) == (group, [])
+    assert find_kill_counter(tmp_path) == group / "memory.oom_control"
+    assert [cgroup.folder for cgroup in find_limiting_cgroups(tmp_path)] == [group]
+
+
+def test_limit_is_set_below_nearest_group_that_has_groups_with_limits(tmp_path: Path) -> None:
+    mount = in_cgroups(tmp_path, "0::/user/scope\n")
+    (mount / "user/scope").mkdir(parents=True)
+    (mount / "user/cgroup.subtree_control").write_text("cpu memory pids")
+    (mount / "user/scope/cgroup.subtree_control").write_text("")
+    assert parent_group(tmp_path) == mount / "user"
+    in_cgroups(tmp_path, "0::/\n")
+    with pytest.raises(NotSupported, match="has no cgroup memory controller"):
+        parent_group(tmp_path)
+    (mount / "cgroup.controllers").write_text("cpu memory")
     with pytest.raises(NotSupported, match="that cgroup contains processes"):
-        parent_group("0::/", f"cgroup2 {tmp_path} cgroup2 rw 0 0")
+        parent_group(tmp_path)
 
 
 def test_swap_mode_escapes_no_limit_of_its_caller(tmp_path: Path) -> None:
-    own, scope = "4:memory:/\n0::/user/scope\n", tmp_path / "user/scope"
+    scope = in_cgroups(tmp_path, "0::/user/scope\n") / "user/scope"
     scope.mkdir(parents=True)
-    (tmp_path / "user/cgroup.subtree_control").write_text("cpu memory pids")
-    (tmp_path / "user/memory.max").write_text("1000000")
+    (scope.parent / "cgroup.subtree_control").write_text("cpu memory pids")
+    (scope.parent / "memory.max").write_text("1000000")
     for name, text in {"memory.max": "max", "cpu.max": "max 100000", "io.max": "", "pids.max": "77"}.items():
         (scope / name).write_text(f"{text}\n")
-    left = groups_left(own, f"cgroup2 {tmp_path} cgroup2 rw 0 0")
+    left = groups_left(tmp_path)
     assert (left, find_escaped_limit(left), task_limit(left)) == ([scope], None, 77)
     (scope / "cpu.max").write_text("50000 100000\n")
     assert f"{scope}/cpu.max would not apply" in str(find_escaped_limit(left))
-    # In version 1, the new group is below the caller's.
-    version_1 = f"cgroup {tmp_path}/memory cgroup rw,memory 0 0\ncgroup2 {tmp_path} cgroup2 rw 0 0"
-    assert groups_left(own, version_1) == []
 
 
 def test_reasons_for_no_swapping_are_named(tmp_path: Path) -> None:

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from weft.dataplane.cgroups import find_limiting_cgroups
 from weft.jobs.claim_board import Claim, ClaimBoard
-from weft.jobs.limiting_cgroups import find_limiting_cgroups
 from weft.jobs.sizes import Sizes
 from weft.jobs.supervision import sharing
 from weft.jobs.supervision.shares import is_release_due, plan_limit, plan_shares

@@ -21,8 +21,10 @@ def test_mount_point_may_have_any_character(name: str, tmp_path: Path, monkeypat
     monkeypatch.setattr(mount_table, "_MOUNTINFO", mounted)
     assert mount_table.MountTable().place(f"/{name}/file").kind == "nfs"
     assert not ends_with_container(Path(f"/{name}/data"), mounted=mounted)
-    mounts = f"disk /{name} vfat rw 0 0\ncgroup {tmp_path} cgroup rw,memory 0 0\n"
-    assert parent_group("1:memory:/", mounts) == tmp_path
+    (group := tmp_path / "sys/fs/cgroup/memory" / name).mkdir(parents=True)
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/cgroup").write_bytes(os.fsencode(f"1:memory:/{name}\n"))
+    assert parent_group(tmp_path) == group
 
 
 @pytest.mark.parametrize("value", [float("nan"), float("inf"), 10**400, datetime.min], ids=range(4))

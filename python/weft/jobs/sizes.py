@@ -8,8 +8,8 @@ from msgspec import Struct
 
 from weft.client import Cluster
 from weft.dataplane import MachineMemory, measure_memory
+from weft.dataplane.cgroups import find_limiting_cgroups
 from weft.jobs.claim_board import ClaimBoard
-from weft.jobs.limiting_cgroups import find_limiting_cgroups
 from weft.jobs.messages import warn
 from weft.model.sizes import format_size, parse_size
 from weft.runtime.command_failed import CommandFailed

@@ -8,6 +8,7 @@ mod array;
 mod bounce_connection;
 mod buffer;
 mod cache;
+mod cgroups;
 mod connection;
 mod endpoint;
 mod errors;
@@ -57,6 +58,7 @@ mod _native {
         bounce_connection::BounceConnection,
         buffer::find_memory_by,
         cache::{CacheClient, block_checksum},
+        cgroups::{measure_cgroup, memory_cgroups},
         endpoint::Endpoint,
         fail_at_exit,
         gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, set_gpu_kernel},

@@ -5,6 +5,7 @@
 
 pub mod blocked_signals;
 pub mod call_pins;
+pub mod cgroups;
 pub mod clock;
 pub mod congestion_control;
 mod copying;

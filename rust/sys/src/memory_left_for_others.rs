@@ -1,10 +1,11 @@
 //! How much memory this process may use: the machine's, or its cgroup's if that is less.
 //!
 //! A container sees the whole machine's memory in `/proc/meminfo`, but is killed if it uses that much. Its own limit is
-//! in its cgroup or in one above it, in files that differ between cgroup versions 1 and 2; a machine may use both at
-//! once.
+//! in its cgroup or in one above it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use crate::cgroups::{memory_cgroups, number_in};
 
 /// Memory in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,27 +33,6 @@ impl Memory {
     }
 }
 
-/// The names of a cgroup's files and of the numbers in them.
-#[derive(Clone, Copy)]
-struct Names {
-    /// Files with limits. The kernel slows a group down at `memory.high`, and kills a process of it at the other.
-    limits: &'static [&'static str],
-    usage: &'static str,
-    /// What `memory.stat` calls the memory that the kernel takes back before it kills: cached files, mostly.
-    reclaimable: &'static [&'static str],
-}
-
-const VERSION_1: Names = Names {
-    limits: &["memory.limit_in_bytes"],
-    usage: "memory.usage_in_bytes",
-    reclaimable: &["total_inactive_file", "total_active_file"],
-};
-const VERSION_2: Names = Names {
-    limits: &["memory.max", "memory.high"],
-    usage: "memory.current",
-    reclaimable: &["inactive_file", "active_file", "slab_reclaimable"],
-};
-
 /// The smallest limit that applies to this process, according to the files below `root`; `None` if the kernel does not
 /// say.
 pub fn memory(root: &Path) -> Option<Memory> {
@@ -61,25 +41,13 @@ pub fn memory(root: &Path) -> Option<Memory> {
     let total = field("MemTotal:")?;
     let mut found = Memory { total, available: total.min(field("MemAvailable:")? + reclaimable_arc_bytes(root)) };
     let machine = found.total;
-    for (folder, names) in groups(root) {
-        let number = |name: &str| std::fs::read_to_string(folder.join(name)).ok()?.trim().parse::<u64>().ok();
-        // "max" or a missing file means that there is no limit here, and so does one above the machine's memory.
-        let Some(limit) = names.limits.iter().copied().filter_map(number).chain(hidden_limit(&folder, names)).min()
-        else {
-            continue;
-        };
-        if limit < machine {
+    for cgroup in memory_cgroups(root) {
+        if let Some(limit) = cgroup.limit().filter(|limit| *limit < machine) {
             found.total = found.total.min(limit);
-            found.available = found.available.min(limit.saturating_sub(used(&folder, names)));
+            found.available = found.available.min(limit.saturating_sub(cgroup.used()));
         }
     }
     Some(found)
-}
-
-/// The limit of the ancestors that a container does not show above this cgroup. Only version 1 tells it.
-fn hidden_limit(folder: &Path, names: Names) -> Option<u64> {
-    let top = Some(folder).filter(|folder| !folder.with_file_name(names.usage).exists())?;
-    number_in(&std::fs::read_to_string(top.join("memory.stat")).ok()?, "hierarchical_memory_limit")
 }
 
 /// What ZFS's cache, the ARC, gives back when programs need memory. The kernel counts all of it as used.
@@ -127,47 +95,6 @@ fn free_zram_bytes(root: &Path) -> u64 {
 /// The shared memory that this process has mapped and that is not swapped out; `None` if the kernel does not say.
 pub fn own_shared_bytes() -> Option<u64> {
     Some(number_in(&std::fs::read_to_string("/proc/self/status").ok()?, "RssShmem:")? << 10)
-}
-
-/// What a cgroup uses, without what the kernel takes back when the group needs memory. A container that has read many
-/// files is at its limit by the kernel's count, and yet has nearly all of its memory.
-fn used(folder: &Path, names: Names) -> u64 {
-    let read = |name| std::fs::read_to_string(folder.join(name)).unwrap_or_default();
-    let statistics = read("memory.stat");
-    let reclaimable: u64 = names.reclaimable.iter().filter_map(|name| number_in(&statistics, name)).sum();
-    read(names.usage).trim().parse().unwrap_or(0_u64).saturating_sub(reclaimable)
-}
-
-/// The number behind `name` in lines of names and numbers.
-fn number_in(lines: &str, name: &str) -> Option<u64> {
-    let mut words = lines.lines().map(str::split_whitespace);
-    words.find_map(|mut line| (line.next()? == name).then(|| line.next())?)?.parse().ok()
-}
-
-/// The memory cgroups of this process and all above them, each with the names of its files.
-fn groups(root: &Path) -> Vec<(PathBuf, Names)> {
-    let mount = root.join("sys/fs/cgroup");
-    let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let mut found = Vec::new();
-    for line in groups.lines() {
-        // Each line is `number:controllers:path`; version 2 has number 0 and names no controllers.
-        let mut parts = line.splitn(3, ':');
-        let (Some(number), Some(controllers), Some(path)) = (parts.next(), parts.next(), parts.next()) else {
-            continue;
-        };
-        let (top, names) = if number == "0" && controllers.is_empty() {
-            (mount.clone(), VERSION_2)
-        } else if controllers.split(',').any(|controller| controller == "memory") {
-            (mount.join("memory"), VERSION_1)
-        } else {
-            continue;
-        };
-        let group = top.join(path.trim().trim_start_matches('/'));
-        // In a container the path may be the host's, and only the top of the mount exists: that is the container's own
-        // cgroup.
-        found.extend(group.ancestors().take_while(|folder| folder.starts_with(&top)).map(|at| (at.to_owned(), names)));
-    }
-    found
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 import click
 
 from weft.dataplane import measure_memory
+from weft.dataplane.cgroups import find_cgroups
 from weft.jobs.diagnostics.unserved_causes import SMALL_PROCESSES, find_cause
 from weft.jobs.process_memory import ProcessUse, Snapshot, measure_process
 from weft.model.constants import MIB
@@ -37,7 +38,7 @@ class OomWatch:
         self, local_bytes: int, prepare: Callable[[Path, int, str], None], counter: Path | None = None
     ) -> None:
         self._local_bytes, self._prepare = local_bytes, prepare
-        self._counter = counter or _find_counter()
+        self._counter = counter or find_kill_counter()
         self._kills = self._count_kills()
         self._noticed_s: float | None = None
         self._samples: dict[int, _Sample] = {}
@@ -112,14 +113,9 @@ def _size_of(use: ProcessUse) -> int:
     return use.private_bytes + use.shared_bytes
 
 
-def _find_counter() -> Path:
+def find_kill_counter(root: Path = Path("/")) -> Path:
     """The file that counts the OOM kills in this process's memory cgroup, or else in the whole machine."""
-    with suppress(OSError):
-        for line in Path("/proc/self/cgroup").read_text().splitlines():
-            _, controllers, group = line.split(":", 2)
-            if controllers in ("memory", ""):
-                name, mount = "memory.oom_control" if controllers else "memory.events", Path("/sys/fs/cgroup")
-                for folder in (Path(group), *Path(group).parents):
-                    if (path := mount / controllers / folder.relative_to("/") / name).exists():
-                        return path
-    return Path("/proc/vmstat")
+    for cgroup in find_cgroups(root):
+        if (path := cgroup.folder / ("memory.events" if cgroup.is_version_2 else "memory.oom_control")).exists():
+            return path
+    return root / "proc/vmstat"

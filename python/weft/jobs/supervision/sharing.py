@@ -6,8 +6,8 @@ from contextlib import suppress
 from statistics import median_low
 from typing import Final
 
+from weft.dataplane.cgroups import Cgroup, find_limiting_cgroups
 from weft.jobs.claim_board import Claim, ClaimBoard
-from weft.jobs.limiting_cgroups import LimitingCgroup, find_limiting_cgroups
 from weft.jobs.sizes import Sizes, largest_local_bytes
 from weft.jobs.supervision.shares import is_release_due, plan_limit, plan_want
 
@@ -24,7 +24,7 @@ _SMOOTHED_S: Final = 1.0
 class _Pool:
     """The memory that one cgroup has for the `--local` of all its jobs. Raises OSError."""
 
-    def __init__(self, cgroup: LimitingCgroup) -> None:
+    def __init__(self, cgroup: Cgroup) -> None:
         self.board = ClaimBoard(cgroup.folder)
         self._cgroup = cgroup
         self._samples = deque[tuple[float, int]]()

@@ -14,9 +14,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from weft.dataplane.cgroups import find_cgroups
 from weft.model.errors import NotSupported
 from weft.model.escaping import quote_word
-from weft.runtime.mountinfo import parse_table
 
 # How long the kernel may take to end killed processes. One that waits for a lost page ends with that page's deadline.
 _EMPTY_S = 90.0
@@ -144,44 +144,31 @@ class ControlGroup:
         (self.folder / name).write_text(str(value))
 
 
-def parent_group(own: str, mounts: str) -> Path:
+def parent_group(root: Path = Path("/")) -> Path:
     """The folder for new groups with a memory limit: this process's group, or its nearest ancestor that has them.
 
-    `own` is the text of `/proc/self/cgroup`, `mounts` that of `/proc/mounts`. The new group stays within the limits
-    of its ancestors. Raises NotSupported.
+    The new group stays within the limits of its ancestors. Raises NotSupported.
     """
-    groups = {names: path for _, names, path in (line.split(":", 2) for line in own.splitlines())}
-    mounted = _mounted(mounts)
-    for _, mount, kind, options, *_ in mounted:
-        if kind == "cgroup" and "memory" in options.split(","):
-            path = next(path for names, path in groups.items() if "memory" in names.split(","))
-            folder = Path(mount) / path.lstrip("/")
-            # In a container the path may be the host's; only the top of the mount exists then.
-            return folder if folder.exists() else Path(mount)
-    for _, mount, kind, *_ in mounted:
-        if kind == "cgroup2":
-            group = Path(mount) / groups[""].lstrip("/")
-            for folder in (group, *group.parents):
-                # A group of version 2 has either processes or groups with limits.
-                if "memory" in _words(folder / "cgroup.subtree_control"):
-                    return folder
-                if folder == Path(mount):
-                    break
-            raise NotSupported(
-                f"cannot create a memory cgroup in {mount}: that cgroup contains processes, as in containers; move "
-                f"them first: `mkdir {mount}/init && for p in $(cat {mount}/cgroup.procs); do echo $p "
-                f">{mount}/init/cgroup.procs; done; echo +memory >{mount}/cgroup.subtree_control`"
-            )
-    raise NotSupported("this kernel has no cgroup memory controller; boot it with cgroup_enable=memory")
+    cgroups = find_cgroups(root)
+    for cgroup in cgroups:
+        # A group of version 2 has either processes or groups with limits.
+        if not cgroup.is_version_2 or "memory" in _words(cgroup.folder / "cgroup.subtree_control"):
+            return cgroup.folder
+    if cgroups and "memory" in _words((mount := cgroups[-1].folder) / "cgroup.controllers"):
+        raise NotSupported(
+            f"cannot create a memory cgroup in {mount}: that cgroup contains processes, as in containers; move "
+            f"them first: `mkdir {mount}/init && for p in $(cat {mount}/cgroup.procs); do echo $p "
+            f">{mount}/init/cgroup.procs; done; echo +memory >{mount}/cgroup.subtree_control`"
+        )
+    raise NotSupported(
+        "/sys/fs/cgroup has no cgroup memory controller; mount it there, or boot the kernel with cgroup_enable=memory"
+    )
 
 
-def groups_left(own: str, mounts: str) -> list[Path]:
-    """This process's groups that a process leaves if it moves to a new one. The arguments are `parent_group`'s."""
-    parent = parent_group(own, mounts)
-    paths = [line.removeprefix("0::/") for line in own.splitlines() if line.startswith("0::")]
-    tops = [Path(mount) for _, mount, kind, *_ in _mounted(mounts) if kind == "cgroup2"]
-    groups = [top / path for top in tops for path in paths]
-    return [folder for group in groups for folder in (group, *group.parents) if parent in folder.parents]
+def groups_left(root: Path = Path("/")) -> list[Path]:
+    """This process's groups that a process leaves if it moves to a new one."""
+    parent = parent_group(root)
+    return [cgroup.folder for cgroup in find_cgroups(root) if parent in cgroup.folder.parents]
 
 
 def find_escaped_limit(left: Sequence[Path]) -> str | None:
@@ -219,16 +206,7 @@ def find_swap_limit(group: Path, swappiness: str, *, has_zswap: bool = False) ->
 
 def new_group(name: str) -> ControlGroup:
     """A group that can be made below this process's own."""
-    return ControlGroup(parent_group(*own_tables()) / name)
-
-
-def own_tables() -> tuple[str, str]:
-    """The arguments of `parent_group` for this process. A mount point may have any bytes."""
-    return os.fsdecode(Path("/proc/self/cgroup").read_bytes()), os.fsdecode(Path("/proc/mounts").read_bytes())
-
-
-def _mounted(mounts: str) -> list[list[str]]:
-    return [fields for fields in parse_table(os.fsencode(mounts)) if len(fields) >= 4]
+    return ControlGroup(parent_group() / name)
 
 
 def _words(path: Path) -> list[str]:

@@ -22,7 +22,6 @@ from weft.jobs.swap.control_group import (
     find_swap_limit,
     groups_left,
     new_group,
-    own_tables,
     task_limit,
 )
 from weft.jobs.swap.helper_processes import Setting
@@ -66,7 +65,7 @@ def find_swap_obstacle() -> str | None:
     if not os.access(parent, os.W_OK) or _is_read_only(parent):
         return f"cannot create a cgroup in {parent}; containers need `--privileged`"
     swappiness = Path("/proc/sys/vm/swappiness").read_text()
-    return find_escaped_limit(_groups_left()) or find_swap_limit(parent, swappiness, has_zswap=is_zswap_enabled())
+    return find_escaped_limit(groups_left()) or find_swap_limit(parent, swappiness, has_zswap=is_zswap_enabled())
 
 
 def run_by_swap(
@@ -93,7 +92,7 @@ def run_by_swap(
     )
     with _kept(setting) as keeping:
         group = ControlGroup(Path(setting.group))
-        if (tasks := task_limit(_groups_left())) is not None:
+        if (tasks := task_limit(groups_left())) is not None:
             group.limit_tasks(tasks)
         ending = program.run(
             command,
@@ -133,10 +132,6 @@ def _kept(setting: Setting) -> Iterator[subprocess.Popen[str]]:
         if process.wait() < 0:
             # It was killed, and could not remove what it had set up.
             remove_leftovers()
-
-
-def _groups_left() -> list[Path]:
-    return groups_left(*own_tables())
 
 
 def _is_read_only(folder: Path) -> bool:
