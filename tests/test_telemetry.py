@@ -18,14 +18,14 @@ def test_metrics_are_sorted_with_help_and_type() -> None:
     assert metrics.text() == (
         "# HELP a A number.\n# TYPE a gauge\na 1.5\n"
         "# HELP b_total Requests.\n# TYPE b_total counter\n"
-        'b_total{route="quote \\" and \\\\ and \\n"} 2\nb_total{route="x"} 1\n'
+        'b_total{route="quote \\" and \\\\ and \\n"} 2.0\nb_total{route="x"} 1.0\n'
     )
 
 
 def test_counter_without_labels_starts_at_zero() -> None:
     metrics = Metrics()
     metrics.counter("c_total", "Things.")
-    assert "c_total 0\n" in metrics.text()
+    assert "c_total 0.0\n" in metrics.text()
 
 
 def test_excess_counter_series_are_combined() -> None:
@@ -82,11 +82,11 @@ def test_histogram_buckets_are_cumulative() -> None:
         taken.add(seconds)
     assert metrics.text().splitlines()[1:] == [
         "# TYPE weft_x_seconds histogram",
-        'weft_x_seconds_bucket{le="0.1"} 2',
-        'weft_x_seconds_bucket{le="0.5"} 3',
-        'weft_x_seconds_bucket{le="+Inf"} 4',
+        'weft_x_seconds_bucket{le="0.1"} 2.0',
+        'weft_x_seconds_bucket{le="0.5"} 3.0',
+        'weft_x_seconds_bucket{le="+Inf"} 4.0',
+        "weft_x_seconds_count 4.0",
         "weft_x_seconds_sum 4.35",
-        "weft_x_seconds_count 4",
     ]
 
 

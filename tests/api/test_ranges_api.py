@@ -77,4 +77,4 @@ async def test_metrics_show_the_hottest_pages(client: ApiClient) -> None:
     assert [one["page"] for one in (await client.ok("GET", "/metrics"))["hot_pages"]] == list(range(31, 15, -1))
     text = (await client("GET", "/metrics", accept="text/plain")).text
     assert text.count("weft_range_page_owner_changes{") == 16
-    assert f'weft_range_page_remote_faults{{range="{RANGE}",page="31"}} 31\n' in text
+    assert f'weft_range_page_remote_faults{{page="31",range="{RANGE}"}} 31.0\n' in text

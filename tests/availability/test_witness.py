@@ -178,7 +178,7 @@ def test_only_health_works_without_token(tmp_path: Path) -> None:
 def test_metrics_are_prometheus_text(tmp_path: Path) -> None:
     async def scenario(client: httpx.AsyncClient, _: BlobStore) -> None:
         await put(client, BLOB)
-        assert "\nweft_witness_blobs 1\n" in (await client.get("/metrics")).text
+        assert "\nweft_witness_blobs 1.0\n" in (await client.get("/metrics")).text
 
     run(tmp_path, scenario)
 

@@ -158,8 +158,8 @@ async def test_metrics_count_decisions_by_strategy_and_outcome(client: ApiClient
     await place(client)
     await refusal(client)
     text = (await client("GET", "/metrics", accept="text/plain")).text
-    assert 'weft_placement_decisions_total{strategy="round-robin",outcome="placed"} 1' in text
-    assert 'weft_placement_decisions_total{strategy="round-robin",outcome="POOL_UNAVAILABLE"} 1' in text
+    assert 'weft_placement_decisions_total{outcome="placed",strategy="round-robin"} 1' in text
+    assert 'weft_placement_decisions_total{outcome="POOL_UNAVAILABLE",strategy="round-robin"} 1' in text
 
 
 async def test_late_duplicate_of_ended_job_places_nothing(client: ApiClient) -> None:

@@ -141,7 +141,7 @@ async def test_restart_from_snapshot_matches_full_replay(tmp_path: Path) -> None
         repeat = await client.ok("POST", "/nodes", node_body(3), weft_request_id="r3")
         assert repeat["status"] == "joined", "a request from before the snapshot gets its first answer"
         metrics = (await client("GET", "/metrics", accept="text/plain")).text
-        assert f"weft_nodes {again['counts']['nodes']}\n" in metrics
+        assert f"weft_nodes {again['counts']['nodes']}.0\n" in metrics
 
 
 async def test_repeated_request_gets_first_answer_after_rebuild(tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from prometheus_client.utils import floatToGoString
+
 from tests.api_client import ApiClient, FakeLender
 
 STATS = {"cpu_free": 0.75, "ram_free_mb": 8_192.0, "latency_ms": 0.2, "io_pressure": 0.1}
@@ -58,7 +60,7 @@ async def test_metrics_count_faults_of_attachments(client: ApiClient, lender: Fa
     await client.ok("POST", f"{path}/faults", faults)
     assert await fault_metrics(client) == (15.0, 0.75, 20.0)
     text = (await client("GET", "/metrics", accept="text/plain")).text
-    assert "weft_remote_faults_per_second 15\n" in text
+    assert "weft_remote_faults_per_second 15.0\n" in text
     await client.ok("DELETE", f"{path}?local_faults=100&remote_faults=400&remote_fault_us_sum=10000")
     assert await fault_metrics(client) == (0.0, 0.8, 25.0)
     assert (await client("POST", f"{path}/faults", faults)).status_code == 404
@@ -71,7 +73,7 @@ async def test_metrics_show_local_memory_of_attachments(client: ApiClient, lende
     (attachment,) = (await client.ok("GET", "/regions/r"))["attachments"]
     assert report.items() <= attachment["reported"].items()
     text = (await client("GET", "/metrics", accept="text/plain")).text
-    assert all(f"weft_attached_{name} {count}\n" in text for name, count in report.items())
+    assert all(f"weft_attached_{name} {floatToGoString(count)}\n" in text for name, count in report.items())
 
 
 async def test_fault_rate_expires_without_reports(client: ApiClient, lender: FakeLender) -> None:

@@ -199,4 +199,4 @@ async def test_hanging_primary_does_not_delay_start(lab: Lab) -> None:
     assert lab.loop.time() - began_s < 1.0
     lab.primary.latency_ms = 0
     await lab.availability.monitor.check(P)
-    assert 'weft_layer_requests{role="primary",kind="health_check"} 2' in lab.coordinator.metrics.text()
+    assert 'weft_layer_requests{kind="health_check",role="primary"} 2' in lab.coordinator.metrics.text()

@@ -269,7 +269,7 @@ async def test_cancelled_caller_does_not_cancel_repeat() -> None:
 async def test_metrics_count_only_own_batches(tmp_path: Path) -> None:
     for _ in range(2):
         async with running_coordinator(SqliteJournal(tmp_path)) as client:
-            assert "weft_batches_total 1\n" in client.coordinator.metrics.text()
+            assert "weft_batches_total 1.0\n" in client.coordinator.metrics.text()
             await client("POST", "/cluster", {"name": "c"})
 
 

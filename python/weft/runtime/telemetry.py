@@ -10,7 +10,11 @@ import traceback
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from itertools import accumulate
-from typing import Any, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TextIO
+
+# Only a server whose metrics are requested imports the library.
+if TYPE_CHECKING:
+    from prometheus_client.core import Metric as Family
 
 Labels = tuple[str, ...]
 
@@ -47,6 +51,15 @@ class Counter:
         """Remove all series whose label at index `place` has this value, because the thing it names is gone."""
         self.values = {labels: count for labels, count in self.values.items() if labels[place] != label}
 
+    def family(self) -> Family:
+        """Its samples."""
+        from prometheus_client.core import CounterMetricFamily
+
+        family = CounterMetricFamily(self.name, self.help_text, labels=self.labels)
+        for labels, count in sorted(self.values.items()):
+            family.add_metric(labels, count)
+        return family
+
 
 class Histogram:
     """A histogram: counts of values per bucket, and their sum."""
@@ -62,19 +75,13 @@ class Histogram:
         self.counts[bisect_left(self.bounds, value)] += 1
         self.total += value
 
-    def lines(self) -> list[str]:
-        """The lines in the Prometheus text format, in which each bucket includes the smaller ones."""
-        seen = list(accumulate(self.counts))
-        spelt = [repr(float(bound)) for bound in self.bounds] + ["+Inf"]
-        buckets = [f'{self.name}_bucket{{le="{bound}"}} {count}' for bound, count in zip(spelt, seen, strict=True)]
-        return [*buckets, f"{self.name}_sum {_spell(self.total)}", f"{self.name}_count {seen[-1]}"]
+    def family(self) -> Family:
+        """Its samples, in which each bucket includes the smaller ones."""
+        from prometheus_client.core import HistogramMetricFamily
 
-
-class Gauge:
-    """A value that is read when metrics are requested."""
-
-    def __init__(self, name: str, help_text: str, read: Callable[[], float]) -> None:
-        self.name, self.help_text, self.read = name, help_text, read
+        bounds = [repr(float(bound)) for bound in self.bounds] + ["+Inf"]
+        buckets = list(zip(bounds, accumulate(self.counts), strict=True))
+        return HistogramMetricFamily(self.name, self.help_text, buckets=buckets, sum_value=self.total)
 
 
 class Gauges:
@@ -83,9 +90,26 @@ class Gauges:
     def __init__(self, name: str, help_text: str, labels: Labels, read: Callable[[], Mapping[Labels, float]]) -> None:
         self.name, self.help_text, self.labels, self.read = name, help_text, labels, read
 
+    def family(self) -> Family:
+        """Its samples."""
+        from prometheus_client.core import GaugeMetricFamily
 
-Metric = Counter | Histogram | Gauge | Gauges
-_KINDS: Final[dict[type, str]] = {Counter: "counter", Histogram: "histogram"}
+        family = GaugeMetricFamily(self.name, self.help_text, labels=self.labels)
+        for labels, value in sorted(self.read().items())[: SERIES_MAX + 1]:
+            family.add_metric(labels, value)
+        return family
+
+
+Metric = Counter | Histogram | Gauges
+
+
+class _Scrape(NamedTuple):
+    """The metrics of one request, as a collector of `prometheus_client`."""
+
+    metrics: list[Metric]
+
+    def collect(self) -> list[Family]:
+        return [metric.family() for metric in self.metrics]
 
 
 class Metrics:
@@ -96,6 +120,7 @@ class Metrics:
 
     def counter(self, name: str, help_text: str, labels: Labels = ()) -> Counter:
         """Register a counter. Its name ends in `_total`, after the unit if it has one."""
+        assert name.endswith("_total"), f"prometheus_client would rename {name}"
         counter = Counter(name, help_text, labels)
         self._register(counter)
         return counter
@@ -106,11 +131,9 @@ class Metrics:
         self._register(histogram)
         return histogram
 
-    def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> Gauge:
+    def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> Gauges:
         """Register a gauge that is read by calling `read`."""
-        gauge = Gauge(name, help_text, read)
-        self._register(gauge)
-        return gauge
+        return self.gauges(name, help_text, (), lambda: {(): read()})
 
     def gauges(self, name: str, help_text: str, labels: Labels, read: Callable[[], Mapping[Labels, float]]) -> Gauges:
         """Register a gauge with labels. One call of `read` returns all values."""
@@ -120,24 +143,10 @@ class Metrics:
 
     def text(self, without: tuple[str, ...] = ()) -> str:
         """All metrics in the Prometheus text format, sorted by name, except those with a prefix in `without`."""
-        lines: list[str] = []
-        for name, metric in sorted(self._metrics.items()):
-            if name.startswith(without):
-                continue
-            kind = _KINDS.get(type(metric), "gauge")
-            lines += [f"# HELP {name} {metric.help_text}", f"# TYPE {name} {kind}"]
-            if isinstance(metric, Histogram):
-                lines += metric.lines()
-                continue
-            if isinstance(metric, Gauge):
-                lines.append(f"{name} {_spell(metric.read())}")
-                continue
-            series = metric.values if isinstance(metric, Counter) else metric.read()
-            lines += [
-                f"{name}{_spell_labels(metric.labels, values)} {_spell(count)}"
-                for values, count in sorted(series.items())[: SERIES_MAX + 1]
-            ]
-        return "\n".join(lines) + "\n"
+        from prometheus_client import generate_latest
+
+        shown = [metric for name, metric in sorted(self._metrics.items()) if not name.startswith(without)]
+        return generate_latest(_Scrape(shown)).decode()
 
     def _register(self, metric: Metric) -> None:
         assert metric.name not in self._metrics, f"{metric.name} is registered once"
@@ -203,18 +212,3 @@ class LogBridge(logging.Handler):
             self._log.error(record.getMessage(), error, logger=record.name)
         else:
             self._log.warning(record.getMessage(), logger=record.name)
-
-
-def _spell(value: float) -> str:
-    return str(int(value)) if value == int(value) else repr(value)
-
-
-def _spell_labels(names: Labels, values: Labels) -> str:
-    if not names:
-        return ""
-    pairs = (f'{name}="{_escape(value)}"' for name, value in zip(names, values, strict=True))
-    return "{" + ",".join(pairs) + "}"
-
-
-def _escape(value: str) -> str:
-    return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")

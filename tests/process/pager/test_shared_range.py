@@ -325,7 +325,8 @@ def test_hottest_pages_are_reported(start: Start, pool: Pool) -> None:
         return [page.get(field) for field in ("owner_node", "remote_faults", "owner_changes")]
 
     wait_until(lambda: report() == [1, 9, 9])
-    assert 'page="2"} 9' in httpx.get(f"{pool.url}/metrics", headers={"Accept": "text/plain"}).text
+    text = httpx.get(f"{pool.url}/metrics", headers={"Accept": "text/plain"}).text
+    assert any('{page="2",' in line and line.endswith(" 9.0") for line in text.splitlines())
 
 
 @pytest.mark.usefixtures("huge_pages")
