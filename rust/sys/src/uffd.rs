@@ -1,8 +1,6 @@
 //! userfaultfd: the kernel reports a thread's missing page as a message, and an `ioctl` resolves it.
 //!
-//! The layouts and numbers are those of `linux/userfaultfd.h` as of 6.8. They are defined here because the header on a
-//! build machine may be older than the kernel on which the program runs. See
-//! `Documentation/admin-guide/mm/userfaultfd.rst`.
+//! See `Documentation/admin-guide/mm/userfaultfd.rst` of Linux.
 //!
 //! Every operation on a range returns `Result<(), Halt>`: done, or how far it came and why it stopped. Two of the
 //! reasons are normal: the page is already present, or the address space is changing (an event waits to be read, and
@@ -14,83 +12,26 @@ use std::fs::OpenOptions;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
+use linux_raw_sys::general::{
+    self as kernel, uffd_msg, uffdio_api, uffdio_copy, uffdio_move, uffdio_poison, uffdio_range, uffdio_writeprotect,
+    uffdio_zeropage,
+};
+use linux_raw_sys::ioctl::{
+    UFFDIO_API, UFFDIO_COPY, UFFDIO_UNREGISTER, UFFDIO_WAKE, UFFDIO_WRITEPROTECT, UFFDIO_ZEROPAGE,
+};
+use rustix::ioctl::opcode;
+
 use crate::hidden_features::Feature;
 use crate::memory::{Mapping, PAGE_BYTES, Span};
 
-const API: u64 = 0xAA;
-
-const fn request(direction: u64, number: u64, size: usize) -> libc::c_ulong {
-    (direction << 30 | (size as u64) << 16 | API << 8 | number) as libc::c_ulong
-}
-const READ_WRITE: u64 = 3;
-/// The kernel's header declares `UFFDIO_UNREGISTER` and `UFFDIO_WAKE` with the wrong direction, and must keep it.
-const READ: u64 = 2;
-
-#[repr(C)]
-#[derive(Clone, Copy, Default)]
-struct ApiArgument {
-    api: u64,
-    features: u64,
-    ioctls: u64,
-}
-
-#[repr(C)]
-#[derive(Clone, Copy)]
-struct RangeArgument {
-    start: u64,
-    len: u64,
-}
-
-#[repr(C)]
-struct RegisterArgument {
-    range: RangeArgument,
-    mode: u64,
-    ioctls: u64,
-}
-
-/// `uffdio_copy` and `uffdio_move`: the last field is the number of bytes done, or a negative error.
-#[repr(C)]
-struct TransferArgument {
-    target: u64,
-    source: u64,
-    len: u64,
-    mode: u64,
-    done: i64,
-}
-
-/// `uffdio_zeropage` and `uffdio_poison`.
-#[repr(C)]
-struct FillArgument {
-    range: RangeArgument,
-    mode: u64,
-    done: i64,
-}
-
-#[repr(C)]
-struct ProtectArgument {
-    range: RangeArgument,
-    mode: u64,
-}
-
-const UFFDIO_API: libc::c_ulong = request(READ_WRITE, 0x3F, size_of::<ApiArgument>());
-const UFFDIO_REGISTER: libc::c_ulong = request(READ_WRITE, 0x00, size_of::<RegisterArgument>());
-const UFFDIO_UNREGISTER: libc::c_ulong = request(READ, 0x01, size_of::<RangeArgument>());
-const UFFDIO_WAKE: libc::c_ulong = request(READ, 0x02, size_of::<RangeArgument>());
-const UFFDIO_COPY: libc::c_ulong = request(READ_WRITE, 0x03, size_of::<TransferArgument>());
-const UFFDIO_ZEROPAGE: libc::c_ulong = request(READ_WRITE, 0x04, size_of::<FillArgument>());
-const UFFDIO_MOVE: libc::c_ulong = request(READ_WRITE, 0x05, size_of::<TransferArgument>());
-const UFFDIO_WRITEPROTECT: libc::c_ulong = request(READ_WRITE, 0x06, size_of::<ProtectArgument>());
-const UFFDIO_POISON: libc::c_ulong = request(READ_WRITE, 0x08, size_of::<FillArgument>());
-/// `_IO(0xAA, 0x00)` on `/dev/userfaultfd`.
-const USERFAULTFD_IOC_NEW: libc::c_ulong = (API << 8) as libc::c_ulong;
-/// Flag of the system call: do not handle faults that the kernel takes on behalf of a process.
-const UFFD_USER_MODE_ONLY: libc::c_int = 1;
-
-const REGISTER_MISSING: u64 = 1 << 0;
-const REGISTER_WRITE_PROTECT: u64 = 1 << 1;
-const COPY_PROTECTED: u64 = 1 << 1;
+// `linux_raw_sys` lacks these.
+const UFFDIO_MOVE: u32 = opcode::read_write::<uffdio_move>(kernel::UFFDIO as u8, kernel::_UFFDIO_MOVE as u8);
+const UFFDIO_POISON: u32 = opcode::read_write::<uffdio_poison>(kernel::UFFDIO as u8, kernel::_UFFDIO_POISON as u8);
+const USERFAULTFD_IOC_NEW: u32 = opcode::none(kernel::USERFAULTFD_IOC as u8, 0);
 const MOVE_ALLOW_HOLES: u64 = 1 << 1;
 const WRITEPROTECT_ON: u64 = 1 << 0;
+
+const UFFD_USER_MODE_ONLY: libc::c_int = kernel::UFFD_USER_MODE_ONLY as libc::c_int;
 
 /// The features of a userfaultfd, as bits of the `UFFDIO_API` handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,25 +41,25 @@ impl Features {
     /// Only missing faults.
     pub const NONE: Self = Self(0);
     /// Hands over a userfaultfd for the memory of each forked child. Needs `CAP_SYS_PTRACE`.
-    pub const EVENT_FORK: Self = Self(1 << 1);
+    pub const EVENT_FORK: Self = Self(kernel::UFFD_FEATURE_EVENT_FORK as u64);
     /// Reports `mremap`.
-    pub const EVENT_REMAP: Self = Self(1 << 2);
+    pub const EVENT_REMAP: Self = Self(kernel::UFFD_FEATURE_EVENT_REMAP as u64);
     /// Reports `madvise(DONTNEED)` and similar calls.
-    pub const EVENT_REMOVE: Self = Self(1 << 3);
+    pub const EVENT_REMOVE: Self = Self(kernel::UFFD_FEATURE_EVENT_REMOVE as u64);
     /// Reports `munmap`.
-    pub const EVENT_UNMAP: Self = Self(1 << 6);
+    pub const EVENT_UNMAP: Self = Self(kernel::UFFD_FEATURE_EVENT_UNMAP as u64);
     /// Write protection of anonymous memory.
-    pub const WRITE_PROTECT: Self = Self(1 << 0);
+    pub const WRITE_PROTECT: Self = Self(kernel::UFFD_FEATURE_PAGEFAULT_FLAG_WP as u64);
     /// A fault names the thread that caused it.
-    pub const THREAD_ID: Self = Self(1 << 8);
+    pub const THREAD_ID: Self = Self(kernel::UFFD_FEATURE_THREAD_ID as u64);
     /// A touch of a missing page raises SIGBUS in its thread, and no fault is reported.
-    pub const SIGBUS: Self = Self(1 << 7);
+    pub const SIGBUS: Self = Self(kernel::UFFD_FEATURE_SIGBUS as u64);
     /// Pages can be made to raise SIGBUS (Linux 6.6).
-    pub const POISON: Self = Self(1 << 14);
+    pub const POISON: Self = Self(kernel::UFFD_FEATURE_POISON as u64);
     /// The kernel resolves write-protect faults itself (Linux 6.7).
-    pub const WRITE_PROTECT_ASYNC: Self = Self(1 << 15);
+    pub const WRITE_PROTECT_ASYNC: Self = Self(kernel::UFFD_FEATURE_WP_ASYNC as u64);
     /// Pages can move between ranges without a copy (Linux 6.8).
-    pub const MOVE: Self = Self(1 << 16);
+    pub const MOVE: Self = Self(kernel::UFFD_FEATURE_MOVE as u64);
 
     /// The features of both.
     pub const fn with(self, other: Self) -> Self {
@@ -189,26 +130,27 @@ pub enum Message {
     },
 }
 
-const MESSAGE_BYTES: usize = 32;
+const MESSAGE_BYTES: usize = size_of::<uffd_msg>();
 
 impl Message {
     /// Parses a message; `None` for one that is not requested here.
     fn parse(bytes: &[u8; MESSAGE_BYTES]) -> Option<Self> {
-        let word =
-            |index: usize| u64::from_ne_bytes(bytes[8 + index * 8..16 + index * 8].try_into().expect("eight bytes"));
-        Some(match bytes[0] {
-            // Bit 0 of the flags is UFFD_PAGEFAULT_FLAG_WRITE; the thread id is the low half of the third word.
-            0x12 => Self::Fault {
-                address: word(1) & !(PAGE_BYTES as u64 - 1),
-                write: word(0) & 1 != 0,
-                thread: u32::from_ne_bytes(bytes[24..28].try_into().expect("four bytes")),
-            },
-            0x13 => Self::Fork { descriptor: word(0) as i32 },
-            0x14 => Self::Remap { from: word(0), to: word(1), len: word(2) },
-            0x15 => Self::Remove { start: word(0), end: word(1) },
-            0x16 => Self::Unmap { start: word(0), end: word(1) },
-            _ => return None,
-        })
+        // SAFETY: the structure has this size and consists of integers, so any bytes are valid for each of its variants.
+        unsafe {
+            let uffd_msg { event, arg, .. } = bytes.as_ptr().cast::<uffd_msg>().read_unaligned();
+            Some(match u32::from(event) {
+                kernel::UFFD_EVENT_PAGEFAULT => Self::Fault {
+                    address: arg.pagefault.address & !(PAGE_BYTES as u64 - 1),
+                    write: arg.pagefault.flags & u64::from(kernel::UFFD_PAGEFAULT_FLAG_WRITE) != 0,
+                    thread: arg.pagefault.feat.ptid,
+                },
+                kernel::UFFD_EVENT_FORK => Self::Fork { descriptor: arg.fork.ufd as i32 },
+                kernel::UFFD_EVENT_REMAP => Self::Remap { from: arg.remap.from, to: arg.remap.to, len: arg.remap.len },
+                kernel::UFFD_EVENT_REMOVE => Self::Remove { start: arg.remove.start, end: arg.remove.end },
+                kernel::UFFD_EVENT_UNMAP => Self::Unmap { start: arg.remove.start, end: arg.remove.end },
+                _ => return None,
+            })
+        }
     }
 }
 
@@ -276,9 +218,9 @@ impl Uffd {
         if wanted.0 & Features::hidden().0 != 0 {
             return Err(io::Error::from_raw_os_error(libc::EINVAL));
         }
-        let mut argument = ApiArgument { api: API, features: wanted.0, ioctls: 0 };
+        let mut argument = uffdio_api { api: kernel::UFFD_API.into(), features: wanted.0, ioctls: 0 };
         // SAFETY: the descriptor is a new userfaultfd, and the argument is a live struct of the expected layout.
-        check(unsafe { libc::ioctl(handle.as_raw_fd(), UFFDIO_API, &raw mut argument) })?;
+        check(unsafe { libc::ioctl(handle.as_raw_fd(), UFFDIO_API as _, &raw mut argument) })?;
         Ok(Self { handle, features: wanted, kernel_faults })
     }
 
@@ -288,9 +230,9 @@ impl Uffd {
     /// As [`Uffd::open`].
     pub fn supported() -> io::Result<Features> {
         let (handle, _) = Self::open_raw()?;
-        let mut argument = ApiArgument { api: API, features: 0, ioctls: 0 };
+        let mut argument = uffdio_api { api: kernel::UFFD_API.into(), features: 0, ioctls: 0 };
         // SAFETY: as in `open`.
-        check(unsafe { libc::ioctl(handle.as_raw_fd(), UFFDIO_API, &raw mut argument) })?;
+        check(unsafe { libc::ioctl(handle.as_raw_fd(), UFFDIO_API as _, &raw mut argument) })?;
         Ok(Features::hidden().lacking(Features(argument.features)))
     }
 
@@ -315,7 +257,7 @@ impl Uffd {
         let open = || OpenOptions::new().read(true).write(true).open("/dev/userfaultfd");
         if let Ok(device) = crate::granted_files::USERFAULTFD.or(open) {
             // SAFETY: this request takes its flags by value and accesses no memory.
-            let raw = unsafe { libc::ioctl(device.as_raw_fd(), USERFAULTFD_IOC_NEW, flags) };
+            let raw = unsafe { libc::ioctl(device.as_raw_fd(), USERFAULTFD_IOC_NEW as _, flags) };
             if raw >= 0 {
                 // SAFETY: the kernel just created this descriptor, and nothing else holds it.
                 return Ok((unsafe { OwnedFd::from_raw_fd(raw) }, true));
@@ -367,7 +309,7 @@ impl Uffd {
     pub fn unregister(&self, address: u64, len: usize) -> io::Result<()> {
         let mut argument = range(address, len);
         // SAFETY: as in `register`.
-        check(unsafe { libc::ioctl(self.raw(), UFFDIO_UNREGISTER, &raw mut argument) })
+        check(unsafe { libc::ioctl(self.raw(), UFFDIO_UNREGISTER as _, &raw mut argument) })
     }
 
     /// Takes the oldest message, faults before events; `None` if there is none.
@@ -405,7 +347,7 @@ impl Uffd {
     /// # Errors
     /// Where it stopped, and why.
     pub fn copy(&self, address: u64, source: Span, protect: bool) -> Result<(), Halt> {
-        let mode = if protect { COPY_PROTECTED } else { 0 };
+        let mode = if protect { kernel::UFFDIO_COPY_MODE_WP.into() } else { 0 };
         self.transfer(UFFDIO_COPY, address, source.base() as u64, source.len(), mode)
     }
 
@@ -453,7 +395,7 @@ impl Uffd {
     pub fn wake(&self, address: u64, len: usize) -> io::Result<()> {
         let mut argument = range(address, len);
         // SAFETY: as in `register`.
-        check(unsafe { libc::ioctl(self.raw(), UFFDIO_WAKE, &raw mut argument) })
+        check(unsafe { libc::ioctl(self.raw(), UFFDIO_WAKE as _, &raw mut argument) })
     }
 
     /// Write-protects a range, or removes the protection and wakes the threads that wait there.
@@ -461,9 +403,10 @@ impl Uffd {
     /// # Errors
     /// As elsewhere, but how far it came is unknown.
     pub fn protect(&self, address: u64, len: usize, on: bool) -> Result<(), Halt> {
-        let mut argument = ProtectArgument { range: range(address, len), mode: if on { WRITEPROTECT_ON } else { 0 } };
+        let mut argument =
+            uffdio_writeprotect { range: range(address, len), mode: if on { WRITEPROTECT_ON } else { 0 } };
         // SAFETY: as in `register`.
-        let result = unsafe { libc::ioctl(self.raw(), UFFDIO_WRITEPROTECT, &raw mut argument) };
+        let result = unsafe { libc::ioctl(self.raw(), UFFDIO_WRITEPROTECT as _, &raw mut argument) };
         if result == 0 { Ok(()) } else { Err(Halt::new(0, errno())) }
     }
 
@@ -486,33 +429,35 @@ impl Uffd {
     }
 
     /// `COPY` and `MOVE` stop early for a present page, a signal, or lack of memory, and report how much they did.
-    /// Repeating the call for the rest tells the reason.
-    fn transfer(&self, request: libc::c_ulong, target: u64, source: u64, len: usize, mode: u64) -> Result<(), Halt> {
+    /// Repeating the call for the rest tells the reason. `uffdio_move` has the layout of `uffdio_copy`.
+    fn transfer(&self, request: u32, target: u64, source: u64, len: usize, mode: u64) -> Result<(), Halt> {
         let mut done = 0;
         while done < len {
-            let mut argument = TransferArgument {
-                target: target + done as u64,
-                source: source + done as u64,
+            let mut argument = uffdio_copy {
+                dst: target + done as u64,
+                src: source + done as u64,
                 len: (len - done) as u64,
                 mode,
-                done: 0,
+                copy: 0,
             };
             // SAFETY: the argument is a live struct of the expected layout. The source is a span, mapped by its
             // constructor's contract (the kernel returns EFAULT otherwise). The kernel installs pages only where this
             // descriptor is registered, and never over present ones.
-            let result = unsafe { libc::ioctl(self.raw(), request, &raw mut argument) };
-            done += advance(result, argument.done).map_err(|errno| Halt::new(done, errno))?;
+            let result = unsafe { libc::ioctl(self.raw(), request as _, &raw mut argument) };
+            done += advance(result, argument.copy).map_err(|errno| Halt::new(done, errno))?;
         }
         Ok(())
     }
 
-    fn fill(&self, request: libc::c_ulong, address: u64, len: usize) -> Result<(), Halt> {
+    /// `uffdio_poison` has the layout of `uffdio_zeropage`.
+    fn fill(&self, request: u32, address: u64, len: usize) -> Result<(), Halt> {
         let mut done = 0;
         while done < len {
-            let mut argument = FillArgument { range: range(address + done as u64, len - done), mode: 0, done: 0 };
+            let mut argument =
+                uffdio_zeropage { range: range(address + done as u64, len - done), mode: 0, zeropage: 0 };
             // SAFETY: as in `transfer`, without a source.
-            let result = unsafe { libc::ioctl(self.raw(), request, &raw mut argument) };
-            done += advance(result, argument.done).map_err(|errno| Halt::new(done, errno))?;
+            let result = unsafe { libc::ioctl(self.raw(), request as _, &raw mut argument) };
+            done += advance(result, argument.zeropage).map_err(|errno| Halt::new(done, errno))?;
         }
         Ok(())
     }
@@ -546,8 +491,8 @@ fn unless_hidden(feature: Feature) -> Result<(), Halt> {
     if feature.is_hidden() { Err(Halt::new(0, libc::EINVAL)) } else { Ok(()) }
 }
 
-fn range(address: u64, len: usize) -> RangeArgument {
-    RangeArgument { start: address, len: len as u64 }
+fn range(address: u64, len: usize) -> uffdio_range {
+    uffdio_range { start: address, len: len as u64 }
 }
 
 fn errno() -> i32 {
@@ -581,15 +526,9 @@ mod tests {
 
     #[test]
     fn ioctl_numbers_match_the_kernel_header() {
-        assert_eq!(UFFDIO_API, 0xC018_AA3F);
-        assert_eq!(UFFDIO_REGISTER, 0xC020_AA00);
-        assert_eq!(UFFDIO_UNREGISTER, 0x8010_AA01);
-        assert_eq!(UFFDIO_WAKE, 0x8010_AA02);
-        assert_eq!(UFFDIO_COPY, 0xC028_AA03);
-        assert_eq!(UFFDIO_ZEROPAGE, 0xC020_AA04);
         assert_eq!(UFFDIO_MOVE, 0xC028_AA05);
-        assert_eq!(UFFDIO_WRITEPROTECT, 0xC018_AA06);
         assert_eq!(UFFDIO_POISON, 0xC020_AA08);
+        assert_eq!(USERFAULTFD_IOC_NEW, 0xAA00);
     }
 
     #[test]

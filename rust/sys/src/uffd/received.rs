@@ -3,9 +3,10 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use super::{
-    Features, REGISTER_MISSING, REGISTER_WRITE_PROTECT, RegisterArgument, UFFDIO_REGISTER, Uffd, check, range,
-};
+use linux_raw_sys::general::{UFFDIO_REGISTER_MODE_MISSING, UFFDIO_REGISTER_MODE_WP, uffdio_register};
+use linux_raw_sys::ioctl::UFFDIO_REGISTER;
+
+use super::{Features, Uffd, check, range};
 
 const KIND: &str = "anon_inode:[userfaultfd]";
 
@@ -31,10 +32,10 @@ impl Uffd {
     /// # Errors
     /// As there.
     pub fn register_at(&self, address: u64, bytes: u64, protectable: bool) -> io::Result<()> {
-        let mode = if protectable { REGISTER_MISSING | REGISTER_WRITE_PROTECT } else { REGISTER_MISSING };
+        let mode = u64::from(UFFDIO_REGISTER_MODE_MISSING | if protectable { UFFDIO_REGISTER_MODE_WP } else { 0 });
         let len = usize::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-        let mut argument = RegisterArgument { range: range(address, len), mode, ioctls: 0 };
+        let mut argument = uffdio_register { range: range(address, len), mode, ioctls: 0 };
         // SAFETY: the argument is a live struct of the expected layout; the kernel checks the range itself.
-        check(unsafe { libc::ioctl(self.raw(), UFFDIO_REGISTER, &raw mut argument) })
+        check(unsafe { libc::ioctl(self.raw(), UFFDIO_REGISTER as _, &raw mut argument) })
     }
 }
