@@ -1,10 +1,13 @@
 """What the files of programs say about whether a library can serve them."""
 
 import struct
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from weft.dataplane.executables import is_go_program
 from weft.jobs import preload_library, unservable_programs
 
 INTERPRETER, NOTES = 3, 4
@@ -12,8 +15,9 @@ GO = struct.pack("<3I", 4, 4, 4) + b"Go\0\0" + b"1234"
 
 
 def program(path: Path, segments: dict[int, bytes]) -> Path:
-    """Write an ELF file for 64 bits with these segments."""
-    head = b"\x7fELF\x02\x01" + bytes(26) + struct.pack("<QQIHHHH", 64, 0, 0, 64, 56, len(segments), 0) + bytes(4)
+    """Write an ELF file for this processor with these segments."""
+    with Path(sys.executable).open("rb") as own:
+        head = own.read(32) + struct.pack("<QQIHHHH", 64, 0, 0, 64, 56, len(segments), 0) + bytes(4)
     headers, content = b"", b""
     for kind, data in segments.items():
         offset = 64 + 56 * len(segments) + len(content)
@@ -45,6 +49,14 @@ def test_program_is_served_unless_its_file_says_otherwise(
     assert found is None if reason is None else reason in str(found)
 
 
+@pytest.mark.parametrize("flags", ["-fsanitize=address", "-fsanitize=leak", "-fsanitize=address -static-libasan"])
+def test_program_with_any_sanitizer_is_not_served(tmp_path: Path, flags: str) -> None:
+    command = ["cc", *flags.split(), "-x", "c", "-", "-o", tmp_path / "checked"]
+    if subprocess.run(command, input=b"int main(void) { return 0; }", check=False).returncode:
+        pytest.skip("this C compiler lacks that sanitizer")
+    assert "is built with a sanitizer" in str(unservable_programs.find_obstacle(tmp_path / "checked"))
+
+
 def test_script_is_judged_by_its_interpreter(tmp_path: Path) -> None:
     static = program(tmp_path / "interpreter", {})
     script = tmp_path / "script"
@@ -62,8 +74,8 @@ def test_interpreter_is_found_as_env_does(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 def test_go_program_is_recognized_by_its_note(tmp_path: Path) -> None:
-    assert unservable_programs.is_go_program(program(tmp_path / "go", {NOTES: GO}))
-    assert not unservable_programs.is_go_program(program(tmp_path / "c", {}))
+    assert is_go_program(program(tmp_path / "go", {NOTES: GO}))
+    assert not is_go_program(program(tmp_path / "c", {}))
 
 
 def test_loader_gets_a_path_without_spaces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

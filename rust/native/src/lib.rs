@@ -12,6 +12,7 @@ mod cgroups;
 mod connection;
 mod endpoint;
 mod errors;
+mod executable;
 mod gpu;
 mod guests;
 mod host_names;
@@ -60,6 +61,7 @@ mod _native {
         cache::{CacheClient, block_checksum},
         cgroups::{measure_cgroup, memory_cgroups},
         endpoint::Endpoint,
+        executable::{find_preload_obstacle, is_go_executable},
         fail_at_exit,
         gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, set_gpu_kernel},
         guests::{Guest, find_guest_kernel_obstacle, qemu_library},

@@ -10,6 +10,7 @@ pub mod clock;
 pub mod congestion_control;
 mod copying;
 pub mod cpu;
+pub mod executable;
 pub mod exit_status;
 pub mod files;
 pub mod fork;

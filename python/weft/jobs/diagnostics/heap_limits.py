@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from weft.dataplane.executables import is_go_program
 from weft.jobs.process_memory import Snapshot, read_process_file
-from weft.jobs.unservable_programs import is_go_program
 
 _HEAP_PART: Final = 0.75
 """A runtime needs memory outside its heap too."""

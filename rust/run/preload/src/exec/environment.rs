@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use rustix::process::{Resource, getrlimit};
 use weft_sys::loaded_objects;
 
-use super::target::{self, Reaction, Target};
+use super::target::{Reaction, Target};
 use super::{filters, scratch};
 use crate::runtime::variables::{self, CARRIED, Environment, PRELOAD, REPLACED};
 use crate::set_errno;
@@ -91,7 +91,7 @@ pub fn change_for(target: Target, given: Environment) -> Change {
     let is_unwanted = given.get(b"WEFT_RUN") == Some(c"off")
         // Valgrind's tools are static, and load the program themselves.
         || given.get(b"VALGRIND_LAUNCHER").is_some()
-        || libraries.clone().any(target::is_sanitizer)
+        || libraries.clone().any(weft_sys::executable::is_sanitizer)
         || mappable_bytes() < MAPPABLE_BYTES_MIN
         || !is_readable(inheritance.library);
     let reaction = if is_unwanted { Reaction::Rejects } else { target.reaction() };

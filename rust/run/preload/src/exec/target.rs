@@ -3,20 +3,12 @@
 use std::ffi::{CStr, c_char, c_int};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use elf::abi::{DT_NEEDED, PT_INTERP};
-use elf::endian::NativeEndian;
-use elf::{CommonElfData, ElfBytes};
+use weft_sys::executable::{self, Obstacle};
 
 use super::scratch;
 use crate::runtime::own_mappings;
 use crate::runtime::variables;
 
-#[cfg(target_arch = "x86_64")]
-const MACHINE: u16 = elf::abi::EM_X86_64;
-#[cfg(target_arch = "aarch64")]
-const MACHINE: u16 = elf::abi::EM_AARCH64;
-/// How the libraries of sanitizers are named. They must come first, and need the addresses that this library uses.
-const SANITIZERS: [&[u8]; 5] = [b"libasan.", b"libtsan.", b"liblsan.", b"libhwasan.", b"libclang_rt."];
 /// The kernel follows so many scripts, and reads so much of each.
 const SCRIPTS_MAX: u32 = 4;
 const SCRIPT_HEAD_BYTES: usize = 256;
@@ -46,11 +38,6 @@ pub enum Target {
     /// A name that is searched for in `PATH` unless it has a slash.
     Name(*const c_char),
     Open(c_int),
-}
-
-pub fn is_sanitizer(library: &[u8]) -> bool {
-    let name = library.rsplit(|byte| *byte == b'/').next().unwrap_or(library);
-    SANITIZERS.iter().any(|prefix| name.starts_with(prefix))
 }
 
 impl Target {
@@ -134,7 +121,7 @@ fn of_file(file: c_int, scripts_left: u32) -> Option<Reaction> {
     let reaction = match bytes {
         [b'#', b'!', line @ ..] => of_script(&line[..line.len().min(SCRIPT_HEAD_BYTES)], scripts_left),
         [0x7f, b'E', b'L', b'F', ..] if changes_credentials(&status) => Some(Reaction::Ignores),
-        [0x7f, b'E', b'L', b'F', ..] => of_executable(bytes),
+        [0x7f, b'E', b'L', b'F', ..] => Some(of_executable(bytes)),
         _ => None,
     };
     own_mappings::unmap(at.cast(), len);
@@ -152,27 +139,10 @@ fn of_script(head: &[u8], scripts_left: u32) -> Option<Reaction> {
     scratch::with_text([interpreter].into_iter(), |path| of_path(libc::AT_FDCWD, path, scripts_left))?
 }
 
-fn of_executable(bytes: &[u8]) -> Option<Reaction> {
-    let file = ElfBytes::<NativeEndian>::minimal_parse(bytes).ok()?;
-    if file.ehdr.class != elf::file::Class::ELF64 || file.ehdr.e_machine != MACHINE {
-        return Some(Reaction::Rejects);
+fn of_executable(bytes: &[u8]) -> Reaction {
+    match executable::find_obstacle(bytes) {
+        None => Reaction::Loads,
+        Some(Obstacle::Static) => Reaction::Ignores,
+        Some(_) => Reaction::Rejects,
     }
-    let Some(loader) = file.segments()?.iter().find(|segment| segment.p_type == PT_INTERP) else {
-        return Some(Reaction::Ignores);
-    };
-    let is_for_glibc = file.segment_data(&loader).ok()?.windows(8).any(|part| part == b"ld-linux");
-    let is_sanitized = || file.find_common_data().ok().and_then(|tables| has_sanitizer(&tables)) == Some(true);
-    Some(if is_for_glibc && !is_sanitized() { Reaction::Loads } else { Reaction::Rejects })
-}
-
-/// A sanitizer is a library that it needs, or is linked in and then replaces `malloc`.
-fn has_sanitizer(tables: &CommonElfData<'_, NativeEndian>) -> Option<bool> {
-    let (symbols, names) = (tables.dynsyms.as_ref()?, tables.dynsyms_strs.as_ref()?);
-    let name_at = |offset: u64| names.get_raw(offset as usize).unwrap_or_default();
-    let mut needed = tables.dynamic.as_ref()?.iter().filter(|entry| entry.d_tag == DT_NEEDED);
-    if needed.any(|entry| is_sanitizer(name_at(entry.d_val()))) {
-        return Some(true);
-    }
-    tables.gnu_hash.as_ref()?.find(b"malloc", symbols, names).ok()??;
-    Some(symbols.iter().any(|symbol| name_at(symbol.st_name.into()).starts_with(b"__sanitizer_")))
 }
