@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use weft_cuda::SharedMemory;
 use weft_sys::neighbour::{Credentials, user};
-use weft_transport::{Identity, Server};
-use weft_wire::{Code, Refusal, decode_opening};
+use weft_transport::{Granted, Identity, Server};
+use weft_wire::{Code, Refusal};
 
 use crate::ipc::GPU_INDEX;
 use crate::ipc::sharing_server::{AccessPolicy, AttachRequest, GrantedMemory, IpcServer, Right, lost};
@@ -22,7 +22,6 @@ use crate::registered_buffers::Memory;
 
 /// Decides access to an endpoint's buffers, and to the extents of its server.
 struct Owned {
-    identity: Arc<Identity>,
     memory: Arc<Memory>,
     extents: Extents,
 }
@@ -36,7 +35,7 @@ pub fn serve_endpoint(identity: &Arc<Identity>, memory: Arc<Memory>, server: &Ar
     weft_sys::random::fill(&mut random)?;
     let name = format!("weft-{:032x}", u128::from_le_bytes(random));
     let extents = Extents(Arc::clone(server));
-    let owned = Owned { identity: Arc::clone(identity), memory, extents };
+    let owned = Owned { memory, extents };
     IpcServer::start(move || vec![name.clone()], identity.incarnation, owned, server)
 }
 
@@ -50,25 +49,16 @@ impl AccessPolicy for Owned {
         who.user == user()
     }
 
-    /// Checks an `open` and its grant as a server would.
+    /// Has the server check an `open`, and returns the memory of the buffer or the extent.
     fn examine(&self, record: &[u8]) -> Result<GrantedMemory, Refusal> {
         let asked = AttachRequest::decode(record)?;
-        let (writer, epoch, grant) =
-            decode_opening(asked.opening).map_err(|cause| Refusal::new(Code::GrantForged, cause.to_string()))?;
-        let grant = self.extents.0.verify_grant(grant)?;
-        let Some(buffer) = buffer_of(&grant.region_id) else { return self.extents.examine(record) };
-        if asked.life != self.identity.incarnation {
-            return Err(lost());
-        }
         let index = if asked.index == GPU_INDEX { 0 } else { asked.index };
-        let extent = self.extents.0.store().find(&grant.region_id, index).ok_or_else(lost)?;
-        drop(extent.gate.enter(grant.generation)?);
+        let granted = self.extents.0.examine(index.into(), asked.life, asked.opening)?;
+        let extent = &granted.extent;
         if extent.is_on_gpu() != (asked.index == GPU_INDEX) {
             return Err(Refusal::new(Code::NotSupported, "this is GPU memory, or was mistaken for it"));
         }
-        if grant.rights.can_write() {
-            extent.set_writer(writer, epoch)?;
-        }
+        let Some(buffer) = buffer_of(&extent.region_id) else { return shared_extent(&granted) };
         let reachable = self.memory.reachable(buffer).ok_or_else(lost)?;
         let gpu = if extent.is_on_gpu() {
             let shared = SharedMemory::of(reachable.span);
@@ -82,8 +72,8 @@ impl AccessPolicy for Owned {
             right: Right::Buffer(buffer),
             base: reachable.span.base() as u64,
             size: reachable.span.len() as u64,
-            writable: grant.rights.can_write() && reachable.writable,
-            expires_at_ms: grant.expires_at_ms,
+            writable: granted.rights.can_write() && reachable.writable,
+            expires_at_ms: granted.expires_at_ms,
             lent,
             gpu,
         })
@@ -119,21 +109,7 @@ impl AccessPolicy for Extents {
     /// Checks an `open` as the server would, and returns the extent's memory to be mapped.
     fn examine(&self, record: &[u8]) -> Result<GrantedMemory, Refusal> {
         let asked = AttachRequest::decode(record)?;
-        let granted = self.0.examine(asked.index.into(), asked.life, asked.opening)?;
-        let extent = &granted.extent;
-        // A lane names its writer, and checks its gate at every read. A program that maps the extent into its window
-        // does neither.
-        let lent = extent.share(granted.writer != (0, 0));
-        let lent = lent.ok_or_else(|| Refusal::new(Code::NotSupported, "this extent is not shared directly"))?;
-        Ok(GrantedMemory {
-            right: Right::Extent(Arc::clone(&extent.region_id), extent.index, granted.generation),
-            base: 0,
-            size: extent.size_bytes(),
-            writable: false,
-            expires_at_ms: granted.expires_at_ms,
-            lent: Some((lent, 0)),
-            gpu: None,
-        })
+        shared_extent(&self.0.examine(asked.index.into(), asked.life, asked.opening)?)
     }
 
     /// Whether the extent still exists, under no newer generation, and has not spilled.
@@ -142,4 +118,22 @@ impl AccessPolicy for Extents {
         let extent = self.0.store().find(region_id, *index);
         extent.is_some_and(|extent| extent.gate.generation() <= *generation && extent.is_shared())
     }
+}
+
+/// The memory of an extent, to be mapped for reading.
+fn shared_extent(granted: &Granted) -> Result<GrantedMemory, Refusal> {
+    let extent = &granted.extent;
+    // A lane names its writer, and checks its gate at every read. A program that maps the extent into its window
+    // does neither.
+    let lent = extent.share(granted.writer != (0, 0));
+    let lent = lent.ok_or_else(|| Refusal::new(Code::NotSupported, "this extent is not shared directly"))?;
+    Ok(GrantedMemory {
+        right: Right::Extent(Arc::clone(&extent.region_id), extent.index, granted.generation),
+        base: 0,
+        size: extent.size_bytes(),
+        writable: false,
+        expires_at_ms: granted.expires_at_ms,
+        lent: Some((lent, 0)),
+        gpu: None,
+    })
 }

@@ -64,7 +64,7 @@ impl Shared {
     }
 
     /// Checks a grant's signature, cluster and expiry.
-    pub fn verified(&self, grant: &[u8]) -> Result<Grant, Refusal> {
+    fn verified(&self, grant: &[u8]) -> Result<Grant, Refusal> {
         let grant = self.identity.keyring.verify(grant).map_err(|error| match error {
             GrantError::Malformed(what) => Refusal::new(Code::GrantForged, format!("the grant is malformed: {what}")),
             GrantError::Forged => {

@@ -21,7 +21,7 @@ use super::keyring_watch::{KEYRING_CHECK, KeyringWatch};
 use super::loops::Loops;
 use super::server_config::ServerConfig;
 use super::server_state::Shared;
-use weft_wire::{Code, Grant, Refusal};
+use weft_wire::{Code, Refusal};
 
 use crate::connections::duplex::DuplexQueue;
 use crate::{Identity, Store};
@@ -186,14 +186,6 @@ impl Server {
     /// The refusal to send.
     pub fn examine(&self, index: u64, incarnation: u64, opening: &[u8]) -> Result<Granted, Refusal> {
         self.shared.examine(index, incarnation, opening)
-    }
-
-    /// Checks only a grant's signature, cluster and expiry.
-    ///
-    /// # Errors
-    /// The refusal to send.
-    pub fn verify_grant(&self, grant: &[u8]) -> Result<Grant, Refusal> {
-        self.shared.verified(grant)
     }
 
     /// Stops accepting, finishes the answers in progress within the drain deadline, and ends. Closing twice does
