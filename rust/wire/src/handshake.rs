@@ -30,11 +30,21 @@ pub const FEATURE_CHECKSUMS: u64 = 2;
 pub const FEATURES_ALWAYS: u64 = 4 | 8;
 /// After the handshake, the connection carries the packets of a shared range in both directions, instead of requests.
 pub const FEATURE_DUPLEX: u64 = 16;
+/// Those packets have the format of `postcard`. Pagers of 0.5.0 lack it, and are refused.
+pub const FEATURE_POSTCARD: u64 = 32;
 
 /// How the explanation of a `tls_mismatch` begins if the client should connect again with derived certificates.
 pub const ENCRYPTION_REQUIRED: &str = "the cluster is encrypted";
 /// `weft encryption on` of 0.5.0 asks for the peers that cannot encrypt. The answer is always empty.
 pub const UNENCRYPTED_PEERS_TOPIC: u64 = 0x5745_4e00;
+
+/// Why two pagers cannot share a range.
+pub fn range_version_mismatch(older: &str, newer: &str) -> String {
+    format!(
+        "{older} has version 1 of the packets of ranges (Weft 0.5.0), and {newer} has version 2 (later releases); stop \
+         all pagers of the range, and start them with the same release"
+    )
+}
 
 /// The Ed25519 key of a `role` in the derived certificates for `name`.
 pub fn tls_seed(key: &[u8], role: &str, name: &str) -> [u8; 32] {

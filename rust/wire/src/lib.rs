@@ -39,7 +39,8 @@ pub use forwarding::{FORWARDING_TOPIC, Forwarding};
 pub use grant::{Grant, GrantError, Mode, Rights, grant_key, http_token};
 pub use handshake::{
     ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX,
-    FEATURES_ALWAYS, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket, tls_seed,
+    FEATURE_POSTCARD, FEATURES_ALWAYS, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket,
+    range_version_mismatch, tls_seed,
 };
 pub use header::{Flags, HEADER_BYTES, Header, Kind, MAGIC};
 pub use item::{ITEM_BYTES, Item};

@@ -2,10 +2,13 @@
 
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
+use super::page_encoding::{optional_page, page};
 use super::{Bytes, Roster, Serial, Terms};
 
 /// The unit of a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Packet {
     /// How many frames the sender has received in this session.
     pub received: u64,
@@ -14,7 +17,7 @@ pub struct Packet {
 }
 
 /// The content of a [`Packet`]. Only frames are numbered, and sent again after a reconnection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Body {
     /// The first packet in each direction: who sends, on which terms, and whether it has joined the range.
@@ -30,7 +33,7 @@ pub enum Body {
 }
 
 /// A frame from a member to its manager.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum ToManager {
     /// The first frame of a session. A member that has joined reports its copies.
@@ -48,7 +51,7 @@ pub enum ToManager {
 }
 
 /// A frame from the manager to a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum ToMember {
     /// The member has joined, and has no implicit copy of the `touched` pages.
@@ -72,7 +75,7 @@ pub enum ToMember {
 }
 
 /// The pages of which a member has no implicit copy any more.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Those that it holds.
     pub held: Vec<Range<u64>>,
@@ -81,7 +84,7 @@ pub struct Report {
 }
 
 /// The purpose of a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Want {
     /// A copy.
     Read,
@@ -96,7 +99,7 @@ pub enum Want {
 }
 
 /// An order to a holder.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recall {
     /// Several only if they are untouched.
     pub pages: Range<u64>,
@@ -107,7 +110,7 @@ pub struct Recall {
 }
 
 /// What a [`Recall`] does to a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// Nothing.
     Inspect,
@@ -120,7 +123,7 @@ pub enum Action {
 }
 
 /// What a holder has.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Found {
     /// No copy after all.
@@ -130,28 +133,38 @@ pub enum Found {
     /// The same, but a member that has died may have written its own copy.
     Doubtful,
     /// A written page, with its content if that was asked for.
-    Written { bytes: Option<Bytes> },
+    Written {
+        #[serde(with = "optional_page")]
+        bytes: Option<Bytes>,
+    },
 }
 
 /// The content of a page.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Content {
     /// It was never written.
     Blank,
     /// It was.
-    Written { bytes: Bytes },
+    Written {
+        #[serde(with = "page")]
+        bytes: Bytes,
+    },
 }
 
 /// The result of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Answer {
     /// The member holds the pages up to `end`. It is sent `content` unless it has a copy, or refills a lost page. If a written copy of another member
     /// was recalled, `owner` is the node that owned the page.
     Granted { is_exclusive: bool, end: u64, content: Option<Content>, owner: Option<u32> },
     /// A private copy of the page of `owner`.
-    Copied { bytes: Bytes, owner: u32 },
+    Copied {
+        #[serde(with = "page")]
+        bytes: Bytes,
+        owner: u32,
+    },
     /// The member gets nothing, and this is the page's last known owner. For a fault, it means that the page is lost.
     Owner { owner: Option<u32> },
     /// No member stays that could inherit a page.

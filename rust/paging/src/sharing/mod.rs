@@ -30,12 +30,15 @@ mod heat;
 mod manager;
 mod member;
 mod node;
+mod page_encoding;
 mod page_table;
 mod roster;
 mod session;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
 
 pub use encoding::{LENGTH_BYTES, Malformed};
 pub use frames::{Action, Answer, Body, Content, Found, Packet, Recall, Report, ToManager, ToMember, Want};
@@ -47,7 +50,7 @@ pub use roster::{MEMBERS_MAX, Peer, Roster, Serial};
 pub type Bytes = Arc<[u8]>;
 
 /// What the members of a range see of each other's writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
     /// The first writer owns a page. Another member's first touch gets a private copy, and nothing is invalidated.
     FirstTouch,
@@ -71,7 +74,7 @@ impl Mode {
 }
 
 /// What all members of a range must agree on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     /// How pages are shared.
     pub mode: Mode,

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use serde::{Deserialize, Serialize};
+
 /// A range has at most this many members, because the holders of a page are the bits of one word.
 pub const MEMBERS_MAX: usize = u64::BITS as usize;
 
@@ -9,7 +11,7 @@ pub const MEMBERS_MAX: usize = u64::BITS as usize;
 pub type Serial = u64;
 
 /// One member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// Its place in the order.
     pub serial: Serial,
@@ -23,7 +25,7 @@ pub struct Peer {
 
 /// What is known of the members up to `newest`: those that are not listed are gone for good. So two rosters can be merged in any
 /// order, whether they come from the coordinator or from a member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
     /// The highest serial number that this covers.
     pub newest: Serial,

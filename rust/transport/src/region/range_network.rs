@@ -6,7 +6,7 @@ use std::sync::Arc;
 use weft_page_io::duplex::{DialError, Duplex, Network};
 use weft_paging::sharing::Peer;
 use weft_sys::readiness::Waker;
-use weft_wire::{Code, FEATURE_DUPLEX};
+use weft_wire::{Code, FEATURE_DUPLEX, FEATURE_POSTCARD, range_version_mismatch};
 
 use crate::connections::duplex::{DuplexQueue, DuplexStream};
 use crate::connections::staged_duplex::{Pause, StagedDuplex};
@@ -49,8 +49,12 @@ impl Network for RangeNetwork {
             }
             DialError::Dead
         };
-        match TcpLane::connect_with(peer.address, &label, identity, &self.homes.options, FEATURE_DUPLEX) {
+        let features = FEATURE_DUPLEX | FEATURE_POSTCARD;
+        match TcpLane::connect_with(peer.address, &label, identity, &self.homes.options, features) {
             Ok(lane) if lane.connection.peer.incarnation != peer.incarnation => Err(dead()),
+            Ok(lane) if lane.features & FEATURE_POSTCARD == 0 => {
+                Err(DialError::Unreachable(range_version_mismatch(&label, "this pager")))
+            }
             Ok(lane) if lane.features & FEATURE_DUPLEX == 0 => {
                 Err(DialError::Unreachable(format!("{label} is starting")))
             }

@@ -65,6 +65,13 @@ fn connected(address: SocketAddr) -> TcpStream {
 
 /// A socket after a handshake that offered these features.
 pub(crate) fn authenticated(address: SocketAddr, features: u64) -> TcpStream {
+    let (socket, reply, _) = offer(address, features);
+    assert_eq!(reply.kind, Kind::Reply);
+    socket
+}
+
+/// Offers these features in a handshake, and returns the server's last frame too.
+pub(crate) fn offer(address: SocketAddr, features: u64) -> (TcpStream, Header, Vec<u8>) {
     let mut socket = connected(address);
     socket.write_all(&frame(tagged(Kind::Hello, Hello::Client as u64), &client_hello().encode())).unwrap();
     let server = ServerHello::decode(&receive(&mut socket).unwrap().1).unwrap();
@@ -72,8 +79,8 @@ pub(crate) fn authenticated(address: SocketAddr, features: u64) -> TcpStream {
     socket
         .write_all(&frame(Header { offset: features, ..tagged(Kind::Hello, Hello::Proof as u64) }, &proof.proof))
         .unwrap();
-    assert_eq!(receive(&mut socket).unwrap().0.kind, Kind::Reply);
-    socket
+    let (reply, payload) = receive(&mut socket).unwrap();
+    (socket, reply, payload)
 }
 
 fn handshake_frames() -> Vec<Vec<u8>> {

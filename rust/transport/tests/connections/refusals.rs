@@ -9,7 +9,7 @@ use crate::reading::Attachment;
 use crate::world::*;
 use weft_sys::memory::Span;
 use weft_transport::{Identity, Request, Server, ask};
-use weft_wire::{Code, Grant, HEADER_BYTES, Header, Kind, Mode, Range, Rights, grant_key};
+use weft_wire::{Code, FEATURE_DUPLEX, Grant, HEADER_BYTES, Header, Kind, Mode, Range, Rights, grant_key};
 
 fn refused(server: &Server, code: Code) -> u64 {
     server.counters().refused(code)
@@ -55,6 +55,16 @@ fn peer_of_another_cluster_is_refused() {
     let stranger = Identity::new(*b"another  cluster", SECRET, "stranger", 1);
     assert_eq!(code(peer_as(stranger, server.address()).ensure_lane(soon()).map(drop)), "wrong_cluster");
     assert_eq!(refused(&server, Code::WrongCluster), 1);
+    still_serves(&server);
+}
+
+#[test]
+fn pager_with_the_first_packet_format_is_told_both_versions() {
+    let server = lender();
+    let (_, reply, detail) = crate::fuzzing::offer(server.address(), FEATURE_DUPLEX);
+    assert_eq!((reply.kind, Code::from_number(reply.tag)), (Kind::Refusal, Code::UnsupportedVersion));
+    let detail = String::from_utf8(detail).unwrap();
+    assert!(detail.contains("this pager has version 1") && detail.contains("has version 2"), "{detail}");
     still_serves(&server);
 }
 

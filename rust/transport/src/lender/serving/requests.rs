@@ -9,10 +9,10 @@ use std::sync::{Arc, Weak};
 use weft_sys::memory::Spans;
 use weft_wire::{
     CACHE_GRANT_TOPIC, CACHE_PROBE_BYTES, CACHE_PROBE_TAG, CACHE_PROBE_TOPIC, CacheOperation, ClientHello, ClientProof,
-    Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURES_ALWAYS,
-    FORWARDING_TOPIC, Flags, Forwarding, Header, Hello, Kind, PAGE_BYTES, PLUGIN_TOPIC, RESERVED_BLOCKS, Range,
-    Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, ServerHello, UNENCRYPTED_PEERS_TOPIC,
-    Unflushed,
+    Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_POSTCARD,
+    FEATURES_ALWAYS, FORWARDING_TOPIC, Flags, Forwarding, Header, Hello, Kind, PAGE_BYTES, PLUGIN_TOPIC,
+    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, ServerHello,
+    UNENCRYPTED_PEERS_TOPIC, Unflushed, range_version_mismatch,
 };
 
 use super::Counters;
@@ -217,7 +217,12 @@ impl Session {
                         "the proof does not match the cluster's secret; give both machines the same WEFT_SECRET",
                     ));
                 }
+                if header.offset & (FEATURE_DUPLEX | FEATURE_POSTCARD) == FEATURE_DUPLEX {
+                    let detail = range_version_mismatch("this pager", &format!("node {}", identity.name));
+                    return Err(Refusal::new(Code::UnsupportedVersion, detail));
+                }
                 let supported = FEATURES_ALWAYS
+                    | FEATURE_POSTCARD
                     | if shared.duplexes.is_open() { FEATURE_DUPLEX } else { 0 }
                     | if identity.compression == Compression::Off { 0 } else { FEATURE_COMPRESSION }
                     | if identity.has_checksums && !self.is_encrypted { FEATURE_CHECKSUMS } else { 0 };
