@@ -15,8 +15,8 @@ from typing import Any
 import numpy as np
 
 from benches.unpack import fragments_of
+from harness.gpu.launcher import Launcher
 from weft._native import UnpackBlock
-from weft.dataplane import gpu
 from weft.model.errors import NotSupported
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -32,7 +32,7 @@ class Bench:
     """A GPU with two buffers, and the four ways to copy from one to the other."""
 
     def __init__(self) -> None:
-        self.unpack = gpu.GpuUnpack(grid_max=1 << 20)
+        self.unpack = Launcher(grid_max=1 << 20)
         self.core, self.driver = importlib.import_module("cuda.core"), importlib.import_module("cuda.bindings.driver")
         self.device = self.core.Device(0)
         self.stream = self.unpack.stream

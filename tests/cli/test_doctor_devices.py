@@ -66,7 +66,7 @@ def test_gpu_is_named_by_model(tmp_path: Path) -> None:
     assert "registered, sent and received" in finding.meaning
 
 
-def test_gpu_without_driver_or_compiler_is_limited(tmp_path: Path) -> None:
+def test_gpu_without_driver_or_kernel_is_limited(tmp_path: Path) -> None:
     write(tmp_path, "proc/driver/nvidia/gpus/0000:00:05.0/information", "Model: \t\t NVIDIA H200\n")
     write(tmp_path, "dev/nvidia0", "")
 
@@ -74,7 +74,8 @@ def test_gpu_without_driver_or_compiler_is_limited(tmp_path: Path) -> None:
     assert (finding.state, finding.meaning) == ("limited", "install it")
 
     finding = check_gpu(tmp_path, works, fails)
-    assert (finding.state, finding.remedy) == ("limited", "install it")
+    assert finding.state == "limited"
+    assert "CUDA 12.1 (install it)" in finding.remedy
     assert "one by one" in finding.meaning
 
 

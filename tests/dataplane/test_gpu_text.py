@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from harness.gpu.driver import HERE
+from harness.gpu.launcher import TILE_BYTES, compile_unpack
 from weft._native import UnpackBlock
 from weft.dataplane import gpu
 from weft.model.errors import BadArgument, NotSupported
@@ -73,7 +74,7 @@ def test_kernel_matches_cpu_unpack(program: Path) -> None:
     most = [(int(random.integers(0, 60_000)), 499, int(place) * 501 + 3) for place in random.permutation(2048)]
     blocks.append((UnpackBlock.of(most, 1 << 16, 2048 * 501 + 3), random.integers(0, 256, 1 << 16, np.uint8).tobytes()))
     for block, bounce in blocks:
-        tiles = max(1, -(-block.longest // gpu.TILE_BYTES))
+        tiles = max(1, -(-block.longest // TILE_BYTES))
         grid, threads = int(random.integers(1, 5)), int(random.choice([32, 64, 256]))
         cases.append((block.encode()[64:], block.bounce_bytes, bounce, block.target_bytes, tiles, grid, threads))
     for (block, bounce), (refused, target) in zip(blocks, run(program, cases), strict=True):
@@ -105,7 +106,7 @@ def test_kernel_skips_and_counts_invalid_fragments(program: Path) -> None:
 @pytest.mark.skipif(not COMPILER, reason="the GPU compiler is not installed: pip install cuda-core nvidia-cuda-nvrtc")
 @pytest.mark.parametrize("architecture", ["sm_80", "sm_86", "sm_89", "sm_90", "sm_100"])
 def test_kernel_compiles(architecture: str) -> None:
-    cubin = gpu.compile_unpack(architecture)
+    cubin = compile_unpack(architecture)
     assert cubin[:4] == b"\x7fELF"
     assert b"weft_unpack" in cubin
 
@@ -113,7 +114,7 @@ def test_kernel_compiles(architecture: str) -> None:
 @pytest.mark.skipif(not COMPILER, reason="the GPU compiler is not installed: pip install cuda-core nvidia-cuda-nvrtc")
 def test_unknown_architecture_is_reported() -> None:
     with pytest.raises(NotSupported, match="does not compile for sm_11"):
-        gpu.compile_unpack("sm_11")
+        compile_unpack("sm_11")
 
 
 def test_unusable_gpu_memory_is_refused() -> None:

@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,12 +17,15 @@ import numpy as np
 import pytest
 
 from harness.gpu.driver import DlpackArray, Driver, GpuArray
+from harness.gpu.launcher import HEAD_BYTES
 from tests.dataplane.test_gpu_text import random_block
+from tests.dataplane.test_unpack import SIZE, SharedMemory
 from tests.net_plugins import prepare
+from tests.process.deployment.test_environment_pages import block as documented_block
 from weft import uccl
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.endpoint_metadata import Metadata
-from weft.dataplane.gpu import HEAD_BYTES
+from weft.dataplane.gpu import GpuReader, GpuUnpack
 from weft.model.errors import BadArgument, Cancelled, NotSupported, OutOfRange, TimedOut
 
 SECRET = b"the secret of these tests"
@@ -230,7 +233,6 @@ def test_released_gpu_memory_can_be_freed(driver: Driver, connection: tuple[Endp
 def test_only_small_parts_use_kernel(driver: Driver, connection: tuple[Endpoint, Peer, Peer]) -> None:
     if not driver.is_double:
         pytest.skip("a GPU's driver does not count launches")
-    pytest.importorskip("cuda.core", reason="the kernel needs a compiler: pip install cuda-core nvidia-cuda-nvrtc")
     owner, to_owner, _ = connection
     shared, into = GpuArray(driver, content_of(1 << 20)), GpuArray(driver, 1 << 20)
     with owner.register(shared) as registered:
@@ -371,3 +373,30 @@ def test_only_used_gpus_get_a_context(cuda_double: Path) -> None:
     environment = {**os.environ, "WEFT_CUDA_LIBRARY": str(cuda_double)}
     done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, timeout=60)
     assert done.stdout.strip() == "2", done.stderr
+
+
+@pytest.mark.parametrize("bounce_bytes", [1 << 16, 16 << 20])
+def test_documented_reader_fills_device_memory(driver: Driver, bounce_bytes: int) -> None:
+    with closing(SharedMemory()) as shared, closing(shared.connect(bounce_bytes)) as connection:
+        handle, size = connection.open_advert(shared.advert)
+        given = {"connection": connection, "handle": handle, "tensor": GpuArray(driver, size)}
+        exec(documented_block("reference/transfers.md", "python", "GpuReader"), given)
+        assert bytes(given["tensor"]) == shared.content.tobytes()
+
+
+def test_reader_checks_the_range_and_waits_for_the_targets_stream(driver: Driver) -> None:
+    stream, free = driver.stream(), threading.Event()
+    target = GpuArray(driver, bytes(8192), stream=stream)
+    with closing(SharedMemory()) as shared, closing(shared.connect(4096)) as connection:
+        handle, _ = connection.open_advert(shared.advert)
+        reader = GpuReader(connection, GpuUnpack())
+        with pytest.raises(OutOfRange):
+            reader.read(handle, SIZE - 5000, target)
+        assert bytes(target) == bytes(8192)
+        kept = driver.submit(stream, lambda: bool(free.wait(10)))
+        with pytest.raises(TimedOut):
+            reader.read(handle, 7, target, timeout=0.1)
+        free.set()
+        assert reader.read(handle, 7, target) == 8192
+        assert bytes(target) == shared.content[7:8199].tobytes()
+        del kept

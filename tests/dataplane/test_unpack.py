@@ -1,12 +1,10 @@
 """Unpacking fragments from a bounce buffer, compared with NumPy, and connections that receive into one."""
 
-import ctypes
 import os
 import signal
 import subprocess
 import sys
 import time
-from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
@@ -92,7 +90,7 @@ class SharedMemory:
         self._registered = self.owner.register(self.content)
         self.advert: Advert = self._registered.advertise()
 
-    def connect(self, bounce_bytes: int = 2 << 20, shuffle: int | None = None) -> BounceConnection:
+    def connect(self, bounce_bytes: int = 2 << 20) -> BounceConnection:
         host, port = self.owner.address
         return BounceConnection(
             host=host,
@@ -102,7 +100,6 @@ class SharedMemory:
             name="reader",
             incarnation=9,
             bounce_bytes=bounce_bytes,
-            shuffle=shuffle,
         )
 
     def close(self) -> None:
@@ -116,10 +113,8 @@ def shared() -> Iterator[SharedMemory]:
     made.close()
 
 
-@pytest.mark.parametrize("shuffle", [None, 5])
-@pytest.mark.parametrize("bounce_bytes", [4096, 1 << 16, 2 << 20])
-def test_read_through_bounce_buffer(shared: SharedMemory, bounce_bytes: int, shuffle: int | None) -> None:
-    connection = shared.connect(bounce_bytes, shuffle)
+def test_connection_reads_into_host_memory(shared: SharedMemory) -> None:
+    connection = shared.connect()
     handle, size = connection.open_advert(shared.advert)
     assert (size, connection.peer_name) == (SIZE, "owner")
     for offset, length in ((0, SIZE), (1, 1), (4095, 4098), (SIZE - 1, 1), (17, 1_000_003)):
@@ -134,37 +129,6 @@ def test_read_through_bounce_buffer(shared: SharedMemory, bounce_bytes: int, shu
     connection.close()
     with pytest.raises(Closed):
         connection.read(handle, 0, into)
-
-
-def test_blocks_are_returned_in_order(shared: SharedMemory) -> None:
-    connection = shared.connect(1 << 16, shuffle=2)
-    handle, _ = connection.open_advert(shared.advert)
-    memory = np.ctypeslib.as_array((ctypes.c_ubyte * connection.bounce_bytes).from_address(connection.bounce_address))
-    target, held, full = np.zeros(SIZE, np.uint8), deque[tuple[int, UnpackBlock]](), 0
-    coming, at = connection.begin_read(handle, 0, SIZE), 0
-    assert coming == SIZE
-    while at < coming:
-        taken = connection.take(at, SIZE)
-        if taken is None:
-            full += 1
-            if len(held) > 1:
-                with pytest.raises(BadArgument, match="in the order they were acquired"):
-                    connection.give_back(held[1][0])
-            slot, block = held.popleft()
-            block.unpack(memory, target)
-            connection.give_back(slot)
-        else:
-            held.append(taken)
-            at += taken[1].total_bytes
-    for slot, block in held:
-        block.unpack(memory, target)
-        connection.give_back(slot)
-    assert full > 0
-    assert connection.remaining == 0
-    assert np.array_equal(target, shared.content)
-    with pytest.raises(BadArgument, match="twice"):
-        connection.give_back(0)
-    connection.close()
 
 
 OWNER_PROGRAM = """
@@ -199,7 +163,7 @@ def test_stopped_owner_fails_read_and_connection() -> None:
             os.waitpid(owner.pid, os.WUNTRACED)
             started = time.monotonic()
             with pytest.raises(TimedOut):
-                connection.read(handle, 0, bytearray(1 << 20), 300)
+                connection.read(handle, 0, bytearray(1 << 20), timeout=0.3)
             assert time.monotonic() - started < 10
             with pytest.raises(Closed):
                 connection.read(handle, 0, bytearray(1))

@@ -1,36 +1,33 @@
 """The unpack kernel on a real GPU; the tests skip with a reason where there is none."""
 
-from contextlib import closing
 from typing import Any
 
 import numpy as np
 import pytest
 
-from tests.dataplane.test_unpack import SharedMemory
-from tests.process.deployment.test_environment_pages import block as documented_block
+from harness.gpu.launcher import Launcher, bytes_at
 from weft._native import UnpackBlock
-from weft.dataplane import gpu
 from weft.model.errors import NotSupported
 
 pytestmark = pytest.mark.hardware
 
 
 @pytest.fixture(scope="module")
-def unpack() -> gpu.GpuUnpack:
+def unpack() -> Launcher:
     try:
-        return gpu.GpuUnpack()
+        return Launcher()
     except NotSupported as error:
         pytest.skip(str(error))
 
 
-def pinned(unpack: gpu.GpuUnpack, size: int) -> tuple[Any, memoryview]:
+def pinned(unpack: Launcher, size: int) -> tuple[Any, memoryview]:
     """Allocate memory that CPU and GPU reach by one address."""
     buffer = unpack._pinned.allocate(size, stream=unpack.stream)
-    return buffer, gpu._bytes_at(int(buffer.handle), size)
+    return buffer, bytes_at(int(buffer.handle), size)
 
 
 @pytest.mark.parametrize("length", [1, 15, 16, 17, 511, 4096, 5000])
-def test_gpu_kernel_matches_cpu_unpack(unpack: gpu.GpuUnpack, length: int) -> None:
+def test_gpu_kernel_matches_cpu_unpack(unpack: Launcher, length: int) -> None:
     random = np.random.default_rng(length)
     count, bounce_bytes = 400, 1 << 20
     places = random.permutation(count)
@@ -48,13 +45,3 @@ def test_gpu_kernel_matches_cpu_unpack(unpack: gpu.GpuUnpack, length: int) -> No
     expected = bytearray(b"\xee" * target_bytes)
     block.unpack(bounce, expected)
     assert bytes(target) == bytes(expected)
-
-
-def test_documented_reader_fills_device_memory(unpack: gpu.GpuUnpack) -> None:
-    with closing(SharedMemory()) as shared:
-        connection = shared.connect()
-        handle, size = connection.open_advert(shared.advert)
-        buffer, target = pinned(unpack, size)
-        given = {"connection": connection, "handle": handle, "tensor": (int(buffer.handle), size)}
-        exec(documented_block("reference/transfers.md", "python", "GpuReader"), given)
-        assert bytes(target) == shared.content.tobytes()

@@ -3,8 +3,8 @@
 torch, cupy, numba and jax describe it by DLPack, by `__cuda_array_interface__`, or by both. Both also say which stream
 still works on the tensor, and transfers wait for that work.
 
-A GPU gets its unpack kernel with its first tensor, if the extra `gpu` is installed. Without the kernel, each part of a
-vector is copied separately.
+A GPU gets the built-in unpack kernel with its first tensor. If it is too old for that, each part of a vector is copied
+separately.
 """
 
 import logging
@@ -16,7 +16,7 @@ from typing import Any, Final
 from weft import _native
 from weft._native import GpuBuffer
 from weft.dataplane.dlpack import CUDA_DEVICES, dlpack_tensor
-from weft.dataplane.gpu import compile_unpack, contiguous_bytes, stream_of
+from weft.dataplane.gpu import contiguous_bytes, stream_of
 from weft.model.errors import BadArgument, NotSupported
 
 _log = logging.getLogger(__name__)
@@ -100,7 +100,7 @@ def _prepare(device: int) -> None:
             return
         found = _native.gpu(device)
         try:
-            _native.set_gpu_kernel(device, compile_unpack(found["architecture"]))
+            _native.load_gpu_kernel(device)
             parts = "a kernel moves small parts"
         except NotSupported as error:
             parts = f"small parts are copied one by one: {error}"

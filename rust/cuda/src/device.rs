@@ -10,6 +10,8 @@ use weft_sys::lock::MutexExt;
 
 use crate::driver::{CudaError, Driver, Handle, NOT_READY, driver};
 
+/// `unpack.cu` as PTX, which the driver compiles for any GPU.
+const KERNEL_PTX: &str = concat!(include_str!("unpack.ptx"), "\0");
 /// Most GPUs of one process; the largest machines have sixteen.
 const DEVICES_MAX: usize = 64;
 /// `CU_STREAM_NON_BLOCKING`: the stream does not wait for the default stream, on which programs compute.
@@ -254,11 +256,11 @@ pub fn fence_stream(ordinal: c_int) -> Result<u64, CudaError> {
     Ok(Device::get(ordinal)?.fence as u64)
 }
 
-/// Gives a GPU its unpack kernel, compiled from `unpack.cu`. Without it, small parts are copied one by one.
+/// Loads the unpack kernel on a GPU, unless it has it. Without it, small parts are copied one by one.
 ///
 /// # Errors
-/// There is no such GPU, or the image is for another one.
-pub fn set_kernel(ordinal: c_int, image: &[u8]) -> Result<(), CudaError> {
+/// There is no such GPU, or it or its driver is too old.
+pub fn load_kernel(ordinal: c_int) -> Result<(), CudaError> {
     let device = Device::get(ordinal)?;
     if device.kernel.get().is_some() {
         return Ok(());
@@ -267,7 +269,7 @@ pub fn set_kernel(ordinal: c_int, image: &[u8]) -> Result<(), CudaError> {
         let (mut module, mut function) = (std::ptr::null_mut(), std::ptr::null_mut());
         // SAFETY: the image and both results are live for the calls.
         unsafe {
-            let loaded = (driver.load_module)(&raw mut module, image.as_ptr().cast::<c_void>());
+            let loaded = (driver.load_module)(&raw mut module, KERNEL_PTX.as_ptr().cast::<c_void>());
             driver.check(loaded, "loading the unpack kernel")?;
             let found = (driver.module_function)(&raw mut function, module, c"weft_unpack".as_ptr());
             driver.check(found, "finding the unpack kernel")?;

@@ -6,13 +6,11 @@ use std::marker::PhantomData;
 use weft_sys::memory::Span;
 use weft_unpack::{Block, Ends};
 
-use crate::device::{Device, set_kernel};
+use crate::device::{Device, load_kernel};
 use crate::driver::CudaError;
 use crate::memory::{GpuMemory, Work, device_of};
 use crate::pinned_memory_pool::Staged;
 
-/// `unpack.cu` as PTX, which the driver compiles for any GPU. Programs in C have no other compiler at hand.
-const KERNEL_PTX: &str = concat!(include_str!("unpack.ptx"), "\0");
 /// `CU_DEVICE_ATTRIBUTE_PCI_DOMAIN_ID`, `_BUS_ID` and `_DEVICE_ID`.
 const PCI_ADDRESS: [c_int; 3] = [50, 33, 34];
 
@@ -103,9 +101,7 @@ impl Gpu {
     pub fn unpack(self, block: &Block, bounce: Span, target: Span) -> Result<(), CudaError> {
         let ends = Ends { bounce_bytes: bounce.len() as u64, target_bytes: target.len() as u64 };
         block.fits(ends).map_err(|error| CudaError(error.to_string()))?;
-        if self.0.kernel().is_none() {
-            set_kernel(self.0.ordinal, KERNEL_PTX.as_bytes())?;
-        }
+        load_kernel(self.0.ordinal)?;
         Staged::take()?.unpack(self.0, block.fragments(), bounce, target)
     }
 }

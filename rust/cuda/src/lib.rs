@@ -19,7 +19,7 @@ mod pinned_memory_pool;
 mod shared_gpu_memory;
 
 pub use copying::{Copying, copy};
-pub use device::{Device, DeviceInfo, device, device_count, fence_stream, set_kernel};
+pub use device::{Device, DeviceInfo, device, device_count, fence_stream, load_kernel};
 pub use driver::{CudaError, LIBRARY_VARIABLE, is_loaded};
 pub use gpu::{Context, Gpu, GpuAllocation};
 pub use memory::{GpuMemory, Work, copy_to_host, holds, holds_any, is_ready, wait_until_ready};

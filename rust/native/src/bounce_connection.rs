@@ -1,77 +1,81 @@
-//! `BounceConnection`, the connection of a `GpuReader`: ordinary reads, staged in a buffer that a GPU gathers from.
+//! `BounceConnection`, the connection of a `GpuReader`: blocking TCP reads into the memory of the host or of a GPU.
 
-use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
+use weft_cuda::{Copying, STAGED_BYTES, Staged};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
-use weft_sys::memory::{Mapping, PAGE_BYTES, Span};
+use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_transport::{Lane, Request, TcpLane, TransportError};
-use weft_unpack::{Block, Ends, Fragment, SLICE_BYTES_MAX};
 use weft_wire::{Flags, Header, Kind, open_request};
 
 use crate::buffer::Held;
 use crate::connection::{connect_options, deadline, identity};
 use crate::errors;
+use crate::gpu::{self, GpuBuffer};
 use crate::host_names::resolve;
 use crate::number::Timeout;
 use crate::peer::Advert;
-use crate::unpack::UnpackBlock;
 
-/// Largest bounce buffer for one connection, which bounds its share of the machine's memory.
 const BOUNCE_BYTES_MAX: usize = 1 << 30;
-/// Parts of the buffer, so that one is read while the GPU gathers the others.
-const SLOTS: u64 = 4;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection whose answers arrive in a bounce buffer, from which the caller gathers them.
+/// A connection for blocking reads. Bytes for a GPU pass through pinned buffers, as in the transfers of an endpoint.
 #[pyclass(frozen, module = "weft._native")]
 pub struct BounceConnection {
-    state: Mutex<State>,
-    bounce: Mapping,
+    lane: Mutex<TcpLane>,
+    /// The most bytes for a GPU that one request asks for.
+    #[pyo3(get)]
+    bounce_bytes: usize,
 }
 
-struct State {
-    lane: TcpLane,
-    /// The buffer of the read that was begun, and the bytes of it that were not taken yet.
-    handle: u64,
-    remaining: Range<u64>,
-    /// The numbers of the slots that the caller holds.
-    held: Range<u64>,
-}
-
-impl State {
-    fn read(&mut self, handle: u64, offset: u64, into: Span, deadline: Instant) -> Result<(), TransportError> {
-        let header = Header { handle, offset, length: into.len() as u64, ..Header::new(Kind::Read, 0) };
-        self.lane.post(Request { header, ranges: &[], payload: &[] }, deadline)?;
-        let reply = self.lane.begin(&[into], deadline)?;
-        if reply.header.flags.has(Flags::ZERO) {
-            weft_transport::zero(into);
-            return Ok(());
-        }
-        self.lane.fill(&[into], reply.filled, reply.bytes(), deadline).map(drop)
+fn read(lane: &mut TcpLane, handle: u64, offset: u64, into: Span, deadline: Instant) -> Result<(), TransportError> {
+    let header = Header { handle, offset, length: into.len() as u64, ..Header::new(Kind::Read, 0) };
+    lane.post(Request { header, ranges: &[], payload: &[] }, deadline)?;
+    let reply = lane.begin(&[into], deadline)?;
+    if reply.header.flags.has(Flags::ZERO) {
+        weft_transport::zero(into);
+        return Ok(());
     }
+    lane.fill(&[into], reply.filled, reply.bytes(), deadline).map(drop)
+}
+
+fn duration_of(timeout: Option<&Bound<'_, PyAny>>, default: Duration) -> PyResult<Duration> {
+    Ok(Timeout::of_seconds(timeout)?.map_or(default, |timeout| timeout.0))
 }
 
 impl BounceConnection {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock_unpoisoned()
-    }
+    /// The GPU copies each piece while the next one arrives.
+    fn read_to_gpu(&self, handle: u64, offset: u64, target: Span, deadline: Instant) -> PyResult<()> {
+        let lane = &mut *self.lane.lock_unpoisoned();
+        // Reading the last byte reports an invalid range before the target changes.
+        let last = offset.saturating_add(target.len() as u64).saturating_sub(1);
+        read(lane, handle, last, Span::of(&mut [0][..target.len().min(1)]), deadline).map_err(errors::transport)?;
+        weft_cuda::wait_until_ready(target, deadline, || false)
+            .map_err(|error| errors::raise("timed_out", &error.to_string(), &[]))?;
 
-    fn with<T: Send>(
-        &self,
-        py: Python<'_>,
-        work: impl FnOnce(&mut State) -> Result<T, TransportError> + Send,
-    ) -> PyResult<T> {
-        py.detach(|| work(&mut self.state())).map_err(errors::transport)
+        let piece_bytes = self.bounce_bytes.min(STAGED_BYTES);
+        let mut copying: Option<Copying> = None;
+        for at in (0..target.len()).step_by(piece_bytes) {
+            let piece = target.part(at, piece_bytes.min(target.len() - at)).expect("inside the target");
+            let staged = Staged::take().map_err(gpu::refused)?;
+            let into = staged.room().part(0, piece.len()).expect("a piece fits");
+            let received = read(lane, handle, offset + at as u64, into, deadline);
+            copying.take().map(|mut copying| copying.wait()).transpose().map_err(gpu::refused)?;
+            received.map_err(errors::transport)?;
+            copying = Some(staged.scatter(&[piece]).map_err(gpu::refused)?);
+        }
+        copying.map_or(Ok(()), |mut copying| copying.wait()).map_err(gpu::refused)
     }
 }
 
 #[pymethods]
 impl BounceConnection {
     #[new]
-    #[pyo3(signature = (*, host, port, cluster_id, secret, name, incarnation, congestion=None, spin_us=50, bounce_bytes=2 << 20, shuffle=None, timeout_ms=2000))]
+    #[pyo3(signature = (*, host, port, cluster_id, secret, name, incarnation, congestion=None, spin_us=50, bounce_bytes=2 << 20, timeout=None))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn new(
         py: Python<'_>,
@@ -84,151 +88,80 @@ impl BounceConnection {
         congestion: Option<String>,
         spin_us: u64,
         bounce_bytes: usize,
-        shuffle: Option<u64>,
-        timeout_ms: u64,
+        timeout: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Self> {
-        // Released programs pass it. It chose the order of the buffer's pages, which no result depends on.
-        let _ = shuffle;
         if bounce_bytes == 0 || !bounce_bytes.is_multiple_of(PAGE_BYTES) || bounce_bytes > BOUNCE_BYTES_MAX {
             return Err(errors::argument(&format!(
                 "bounce_bytes must be a multiple of {PAGE_BYTES}, at most {BOUNCE_BYTES_MAX}; it is {bounce_bytes}"
             )));
         }
         let identity = identity(cluster_id, secret, name, incarnation)?;
-        let options = connect_options(congestion, spin_us, Duration::from_millis(timeout_ms));
-        let bounce = Mapping::anonymous(bounce_bytes, true)
-            .map_err(|error| errors::system("the bounce buffer could not be mapped", &error))?;
+        let options = connect_options(congestion, spin_us, duration_of(timeout, CONNECT_TIMEOUT)?);
         let label = format!("{host}:{port}");
         py.detach(|| {
             let address = resolve(&label, host, port)?;
             let lane = TcpLane::connect(address, &label, &identity, &options).map_err(errors::transport)?;
-            Ok(Self { bounce, state: Mutex::new(State { lane, handle: 0, remaining: 0..0, held: 0..0 }) })
+            Ok(Self { lane: Mutex::new(lane), bounce_bytes })
         })
     }
 
     #[getter]
     fn peer_name(&self) -> String {
-        self.state().lane.peer().name.clone()
+        self.lane.lock_unpoisoned().peer().name.clone()
     }
 
-    #[getter]
-    fn bounce_address(&self) -> usize {
-        self.bounce.base() as usize
-    }
-
-    #[getter]
-    fn bounce_bytes(&self) -> usize {
-        self.bounce.len()
-    }
-
-    #[getter]
-    fn remaining(&self) -> u64 {
-        let Range { start, end } = self.state().remaining;
-        end - start
-    }
-
-    #[pyo3(signature = (grant, index, incarnation, timeout_ms=5000))]
+    #[pyo3(signature = (grant, index, incarnation, *, timeout=None))]
     fn open(
         &self,
         py: Python<'_>,
         grant: &[u8],
         index: u32,
         incarnation: u64,
-        timeout_ms: u64,
+        timeout: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<(u64, u64)> {
-        let deadline = clock::now() + Duration::from_millis(timeout_ms);
+        let deadline = clock::now() + duration_of(timeout, OPEN_TIMEOUT)?;
         let (header, payload) = open_request(index, incarnation, 0, 0, grant);
-        self.with(py, |State { lane, .. }| {
+        py.detach(|| {
+            let mut lane = self.lane.lock_unpoisoned();
             lane.post(Request { header, ranges: &[], payload: &[Span::of_const(&payload)] }, deadline)?;
             let reply = lane.begin(&[], deadline)?;
             Ok((reply.header.handle, reply.header.offset))
         })
+        .map_err(errors::transport)
     }
 
-    #[pyo3(signature = (advert, timeout_ms=5000))]
-    fn open_advert(&self, py: Python<'_>, advert: &Advert, timeout_ms: u64) -> PyResult<(u64, u64)> {
+    #[pyo3(signature = (advert, *, timeout=None))]
+    fn open_advert(&self, py: Python<'_>, advert: &Advert, timeout: Option<&Bound<'_, PyAny>>) -> PyResult<(u64, u64)> {
         let right = &advert.right;
-        self.open(py, &right.grant, right.index(), right.incarnation, timeout_ms)
+        self.open(py, &right.grant, right.index(), right.incarnation, timeout)
     }
 
-    #[pyo3(signature = (handle, offset, into, timeout_ms=None))]
+    #[pyo3(signature = (handle, offset, into, *, timeout=None))]
     fn read(
         &self,
         py: Python<'_>,
         handle: u64,
         offset: u64,
         into: &Bound<'_, PyAny>,
-        timeout_ms: Option<Timeout>,
+        timeout: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<usize> {
+        let timeout = Timeout::of_seconds(timeout)?;
+        if let Ok(buffer) = into.cast::<GpuBuffer>() {
+            if buffer.get().read_only {
+                return Err(errors::argument("the target is read-only; pass writable memory"));
+            }
+            let span = buffer.get().memory.span();
+            py.detach(|| self.read_to_gpu(handle, offset, span, deadline(timeout, span.len())))?;
+            return Ok(span.len());
+        }
         let held = Held::writable(into)?;
         let span = held.span();
-        let deadline = deadline(timeout_ms, span.len());
-        self.with(py, |state| state.read(handle, offset, span, deadline).map(|()| span.len()))
-    }
-
-    #[pyo3(signature = (handle, offset, length, timeout_ms=None))]
-    fn begin_read(
-        &self,
-        py: Python<'_>,
-        handle: u64,
-        offset: u64,
-        length: u64,
-        timeout_ms: Option<Timeout>,
-    ) -> PyResult<u64> {
-        let (deadline, end) = (deadline(timeout_ms, 0), offset.saturating_add(length));
-        self.with(py, |state| {
-            // Reading the last byte reports an invalid range before any of it is taken.
-            let last = &mut [0][..usize::from(length > 0)];
-            state.read(handle, end.saturating_sub(1), Span::of(last), deadline)?;
-            (state.handle, state.remaining) = (handle, offset..end);
-            Ok(length)
-        })
-    }
-
-    #[pyo3(signature = (at, target_bytes, timeout_ms=None))]
-    fn take(
-        &self,
-        py: Python<'_>,
-        at: u64,
-        target_bytes: u64,
-        timeout_ms: Option<Timeout>,
-    ) -> PyResult<Option<(u64, UnpackBlock)>> {
-        let (deadline, bounce_bytes) = (deadline(timeout_ms, 0), self.bounce.len() as u64);
-        self.with(py, |state| {
-            let (slot, Range { start, end }) = (state.held.end, state.remaining.clone());
-            if start == end || slot - state.held.start == SLOTS {
-                return Ok(None);
-            }
-            let slot_bytes = (bounce_bytes / SLOTS).min(SLICE_BYTES_MAX);
-            let (source, length) = (slot % SLOTS * slot_bytes, slot_bytes.min(end - start));
-            let fragment = Fragment { source: source as u32, length: length as u32, target: at };
-            let block = Block::new(Ends { bounce_bytes, target_bytes }, vec![fragment])
-                .map_err(|error| TransportError::BadArgument(error.to_string()))?;
-            let into = self.bounce.span().part(source as usize, length as usize).expect("the block is valid");
-            state.read(state.handle, start, into, deadline)?;
-            state.remaining.start += length;
-            state.held.end += 1;
-            Ok(Some((slot, UnpackBlock { block })))
-        })
-    }
-
-    fn give_back(&self, py: Python<'_>, slot: u64) -> PyResult<()> {
-        self.with(py, |State { held, .. }| {
-            let reason = match slot {
-                _ if !held.contains(&slot) => format!("slot {slot} was released twice, or never taken"),
-                _ if slot > held.start => {
-                    format!("release slots in the order they were acquired; {} is next", held.start)
-                }
-                _ => {
-                    held.start += 1;
-                    return Ok(());
-                }
-            };
-            Err(TransportError::BadArgument(reason))
-        })
+        py.detach(|| read(&mut self.lane.lock_unpoisoned(), handle, offset, span, deadline(timeout, span.len())))
+            .map_err(errors::transport)?;
+        Ok(span.len())
     }
 
     fn close(&self, py: Python<'_>) {
-        py.detach(|| self.state().lane.close());
+        py.detach(|| self.lane.lock_unpoisoned().close());
     }
 }

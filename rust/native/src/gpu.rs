@@ -66,10 +66,10 @@ pub fn gpu_fence(device: i32) -> PyResult<u64> {
     weft_cuda::fence_stream(device).map_err(refused)
 }
 
-/// Gives a GPU its compiled unpack kernel.
+/// Loads the built-in unpack kernel on a GPU, unless it has it.
 #[pyfunction]
-pub fn set_gpu_kernel(py: Python<'_>, device: i32, image: &[u8]) -> PyResult<()> {
-    py.detach(|| weft_cuda::set_kernel(device, image)).map_err(refused)
+pub fn load_gpu_kernel(py: Python<'_>, device: i32) -> PyResult<()> {
+    py.detach(|| weft_cuda::load_kernel(device)).map_err(refused)
 }
 
 /// The exception for a GPU that cannot be used.

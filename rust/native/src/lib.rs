@@ -63,7 +63,7 @@ mod _native {
         endpoint::Endpoint,
         executable::{find_preload_obstacle, is_go_executable},
         fail_at_exit,
-        gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, set_gpu_kernel},
+        gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, load_gpu_kernel},
         guests::{Guest, find_guest_kernel_obstacle, qemu_library},
         job_pager::serve_job,
         mounting::{Mount, RegionFile},

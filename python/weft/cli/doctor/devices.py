@@ -9,7 +9,7 @@ from weft.cli.doctor.finding import Finding, limited, missing, ok
 from weft.cli.doctor.machine import read_text
 from weft.config.reading import text_of
 from weft.dataplane.endpoint import Endpoint
-from weft.dataplane.gpu import compile_unpack
+from weft.dataplane.gpu import GpuUnpack
 from weft.dataplane.gpu_memory import check_gpu as open_gpu
 from weft.model.errors import WeftError
 from weft.runtime.container import in_container
@@ -17,8 +17,6 @@ from weft.runtime.container import in_container
 # KVM_GET_API_VERSION, linux/kvm.h: _IO(0xAE, 0x00). Every kernel since 2.6.22 answers 12.
 _KVM_GET_API_VERSION = 0xAE00
 _KVM_API_VERSION = 12
-# The kernel is compiled for the GPU when it is used. Any architecture shows whether the compiler is there.
-_ARCHITECTURE = "sm_80"
 
 
 def check_rdma(root: Path) -> Finding:
@@ -115,7 +113,7 @@ def check_kvm(root: Path) -> Finding:
 def check_gpu(
     root: Path,
     open_gpu: Callable[[int], object] = open_gpu,
-    compile_kernel: Callable[[str], object] = compile_unpack,
+    load_kernel: Callable[[int], object] = GpuUnpack,
 ) -> Finding:
     """Check whether transfers can use the memory of this machine's NVIDIA GPUs."""
     cards = sorted((root / "proc/driver/nvidia/gpus").glob("*/information"))
@@ -144,13 +142,13 @@ def check_gpu(
             remedy="in a container, also set NVIDIA_DRIVER_CAPABILITIES=compute,utility",
         )
     try:
-        compile_kernel(_ARCHITECTURE)
+        load_kernel(0)
     except WeftError as error:
         return limited(
             "GPU",
             f"{models}, but no gather kernel for small parts",
             meaning="its memory can be registered, sent and received; small parts of a vector are copied one by one",
-            remedy=str(error),
+            remedy=f"the kernel needs compute capability 7.0 and a driver for CUDA 12.1 ({error})",
         )
     return ok("GPU", models, meaning="its memory can be registered, sent and received like host memory")
 
