@@ -14,7 +14,7 @@ import sys
 import uvloop
 
 from benches.coordinators import CLOUD, coordinator
-from benches.load import spell
+from benches.load import format_request
 from benches.rounds import ROUNDS, Row, heading, measured, shown
 
 NODES = 50
@@ -65,7 +65,7 @@ def node_of(number: int) -> bytes:
 
 def beat(number: int) -> bytes:
     pool = {"pool_id": "pool-0", "ready": True, "slots_free": SLOTS, "slots_total": SLOTS, "vram_free_bytes": 1 << 34}
-    return spell("POST", f"/v2/nodes/n{number}/heartbeat", json.dumps({"pools": [pool]}).encode())
+    return format_request("POST", f"/v2/nodes/n{number}/heartbeat", json.dumps({"pools": [pool]}).encode())
 
 
 class Lines:
@@ -99,11 +99,11 @@ async def generate(port: int, seconds: float) -> dict[str, float]:
     beaten: list[float] = []
     placed: list[float] = []
     # All nodes at once, as after a power failure.
-    registrations = [spell("POST", "/v2/nodes/register", node_of(number)) for number in range(NODES)]
+    registrations = [format_request("POST", "/v2/nodes/register", node_of(number)) for number in range(NODES)]
     await asyncio.gather(*(lines.ask(request, loop.time(), registered) for request in registrations))
     await asyncio.gather(*(lines.ask(beat(number), loop.time(), beaten) for number in range(NODES)))
     began_s = loop.time()
-    place = spell("POST", "/v2/placements", b"{}")
+    place = format_request("POST", "/v2/placements", b"{}")
     due = [(began_s + index / PLACEMENTS_PER_S, place, placed) for index in range(int(seconds * PLACEMENTS_PER_S))]
     for number in range(NODES):
         offset_s = BEAT_EVERY_S * number / NODES

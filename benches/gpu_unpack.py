@@ -21,7 +21,7 @@ from weft.model.errors import NotSupported
 
 KIB, MIB = 1 << 10, 1 << 20
 MOVED_BYTES = 256 * MIB
-ROOM_BYTES = 64 * KIB
+SPACE_BYTES = 64 * KIB
 COUNT = 20
 # The loop of copies is slow, so it copies only this many fragments. Its rate counts only their bytes.
 LOOP_MAX = 4096
@@ -37,7 +37,7 @@ class Bench:
         self.device = self.core.Device(0)
         self.stream = self.unpack.stream
         memory = self.core.DeviceMemoryResource(self.device)
-        self.size = MOVED_BYTES + ROOM_BYTES
+        self.size = MOVED_BYTES + SPACE_BYTES
         self.bounce = memory.allocate(self.size, stream=self.stream)
         self.target = memory.allocate(self.size, stream=self.stream)
         self.random = np.random.default_rng(1).integers(0, 256, self.size, dtype=np.uint8)

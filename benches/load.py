@@ -34,7 +34,7 @@ HEARTBEAT = json.dumps(
 ).encode()
 
 
-def spell(method: str, path: str, body: bytes = b"") -> bytes:
+def format_request(method: str, path: str, body: bytes = b"") -> bytes:
     kind = f"content-type: application/json\r\ncontent-length: {len(body)}\r\n" if body else ""
     return f"{method} {path} HTTP/1.1\r\nhost: bench\r\nauthorization: Bearer {TOKEN}\r\n{kind}\r\n".encode() + body
 
@@ -42,22 +42,24 @@ def spell(method: str, path: str, body: bytes = b"") -> bytes:
 def requests_of(kind: str, number: int) -> Callable[[int], bytes]:
     """Returns a function from the number of requests that a connection has sent to its next request."""
     if kind == "heartbeat":
-        always = spell("POST", f"/v2/nodes/n{number}/heartbeat", HEARTBEAT)
+        always = format_request("POST", f"/v2/nodes/n{number}/heartbeat", HEARTBEAT)
     elif kind == "look_up":
-        always = spell("GET", f"/nodes/n{number}/endpoint")
+        always = format_request("GET", f"/nodes/n{number}/endpoint")
     elif kind == "describe":
         # A node that changes its address is stored as durably as a new node, but the cluster does not grow.
-        return lambda sent: spell(
+        return lambda sent: format_request(
             "POST",
             "/register",
             b'{"id":"d%d","zone":"a","addr":"10.0.0.1:%d","capacity_gb":1}' % (number, 1 + sent % 60_000),
         )
     elif kind == "receipt":
         begun = time.time_ns()
-        return lambda sent: spell("POST", "/receipts", b'{"workload":"w%d-%d-%d","rf":2}' % (begun, number, sent))
+        return lambda sent: format_request(
+            "POST", "/receipts", b'{"workload":"w%d-%d-%d","rf":2}' % (begun, number, sent)
+        )
     else:
         born = time.time_ns()
-        return lambda sent: spell(
+        return lambda sent: format_request(
             "POST",
             "/register",
             b'{"id":"r%d-%d-%d","zone":"a","addr":"10.0.0.1:50051","capacity_gb":100}' % (born, number, sent),

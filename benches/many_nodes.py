@@ -23,7 +23,7 @@ import msgspec
 import uvloop
 
 from benches.coordinators import bench_folder, post
-from benches.load import TOKEN, spell
+from benches.load import TOKEN, format_request
 from harness.servers import Coordinator, Server
 from weft.api.heartbeat import BEAT_WAIT_MS, PEERS_REPORTED_MAX, PEERS_VERSION, BeatReply
 from weft.api.rotation.messages import sign
@@ -64,7 +64,9 @@ class Connection:
 
     async def call(self, path: str, body: object = None, wait_ms: int = 0) -> bytes:
         """Retries while the coordinator is down or overloaded."""
-        request = spell("GET", path) if body is None else spell("POST", path, msgspec.json.encode(body))
+        request = (
+            format_request("GET", path) if body is None else format_request("POST", path, msgspec.json.encode(body))
+        )
         while True:
             sent_s = time.monotonic()
             self.opened_s = sent_s if self.streams is None else self.opened_s

@@ -1,7 +1,7 @@
 """What lending costs the owner of a machine, and how fast lent memory is given back.
 
 The machine is a control group. Its owner's program needs memory that a node holds, and runs alternately in such a group
-and in one without Weft. No other machine has room, which is the harder case.
+and in one without Weft. No other machine has space, which is the harder case.
 """
 
 import os

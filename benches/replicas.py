@@ -81,11 +81,11 @@ def _flushes(cluster: weft.Cluster) -> dict[int, float]:
 
 def _reads(memory: weft.Attachment, meanwhile: Callable[[], None]) -> list[float]:
     """Reads random pages while `meanwhile` runs. Returns the time of each read in microseconds."""
-    chance, found = random.Random(2), list[float]()
+    rng, found = random.Random(2), list[float]()
     other = threading.Thread(target=meanwhile)
     other.start()
     while other.is_alive():
-        offset = chance.randrange(_REGION_BYTES // 4096) * 4096
+        offset = rng.randrange(_REGION_BYTES // 4096) * 4096
         began_s = time.perf_counter()
         memory.read(offset, 1)
         found.append(1e6 * (time.perf_counter() - began_s))

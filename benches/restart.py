@@ -24,7 +24,7 @@ _ROW = 1 << 17
 def main(size_bytes: int) -> None:
     """Restart a full lender while a program reads and writes random rows."""
     with Crew({"WEFT_SECRET": _SECRET, "WEFT_TRANSPORT": "tcp"}, without=OWN_SETTINGS) as crew:
-        url, chance, stalls_s = start_coordinator(crew), numpy.random.default_rng(0), []
+        url, rng, stalls_s = start_coordinator(crew), numpy.random.default_rng(0), []
         node = start_node(crew, "a", url, size_bytes).child
         command = [str(argument) for argument in node.process.args]  # type: ignore[union-attr]
         with weft.connect(url, secret=_SECRET) as cluster:
@@ -35,7 +35,7 @@ def main(size_bytes: int) -> None:
                 old, node = node, crew.start("a", *command[command.index("-m") :], "--replace")
                 longest_s, ends_s = 0.0, time.monotonic() + 2
                 while (began_s := time.monotonic()) < ends_s:
-                    row = int(chance.integers(len(array)))
+                    row = int(rng.integers(len(array)))
                     array[row, :512] = array[row, -512:]
                     longest_s = max(longest_s, time.monotonic() - began_s)
                     assert node.process.poll() is None, node.lines

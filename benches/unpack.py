@@ -23,7 +23,7 @@ from weft._native import UnpackBlock
 KIB, MIB = 1 << 10, 1 << 20
 MOVED_BYTES = 64 * MIB
 # Extra space in both buffers, so that misaligned fragments still fit.
-ROOM_BYTES = 64 * KIB
+SPACE_BYTES = 64 * KIB
 COUNT = 15
 FRAGMENTS_MAX, SLICE_BYTES_MAX = 2048, 4 * MIB
 
@@ -56,7 +56,7 @@ def run() -> list[Row]:
             for shift, word in ((0, "aligned"), (5, "misaligned")):
                 path = Path(folder) / f"{fragment_bytes}-{shift}"
                 lists = blocks(fragment_bytes, shift)
-                bytes_each = MOVED_BYTES + ROOM_BYTES
+                bytes_each = MOVED_BYTES + SPACE_BYTES
                 encoded = [struct.pack("<3Q", bytes_each, bytes_each, len(lists))]
                 for fragments in lists:
                     block = UnpackBlock.of(fragments, bytes_each, bytes_each).encode()

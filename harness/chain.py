@@ -19,7 +19,7 @@ from harness.servers import COORDINATOR, LISTENING
 from harness.unavailable import Unavailable
 from harness.waiting import wait_until
 from weft import config
-from weft.config.chain import spell_member
+from weft.config.chain import format_member
 from weft.config.machine_key import KEY_FILE, open_machine_key
 from weft.ledger.cometbft.program import INSTALL
 from weft.model.grant import http_token
@@ -48,7 +48,7 @@ class Member(Service):
         host, port, engine_port = (machine.address, 8080, 26656) if machine else ("127.0.0.1", free_port(), free_port())
         key = open_machine_key(directory)
         assert key is not None
-        self.spelled, self.url = spell_member(key.public.hex(), host, port, engine_port), f"http://{host}:{port}"
+        self.formatted, self.url = format_member(key.public.hex(), host, port, engine_port), f"http://{host}:{port}"
         self.engine_port = engine_port
         self.client = httpx.Client(base_url=self.url, timeout=20, trust_env=False, verify=False)
         super().__init__(directory.name, (), {}, LISTENING)
@@ -116,7 +116,7 @@ class RealChain:
         """Found the chain on the first member, from whatever log it has; returns the command's output."""
         self.file.unlink(missing_ok=True)
         env = {name: value for name, value in self.members[0].env.items() if name != "WEFT_CHAIN"}
-        done = run_module("weft.cli", "chain", "found", str(self.file), *(one.spelled for one in self.members), **env)
+        done = run_module("weft.cli", "chain", "found", str(self.file), *(one.formatted for one in self.members), **env)
         assert done.returncode == 0, done.stderr
         return done.stdout
 

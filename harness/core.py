@@ -62,7 +62,7 @@ class CoreHarness:
         outcomes: list[tuple[Event, ...] | WeftError] = []
         entries: list[Entry] = []
         for command in commands:
-            context = DecisionContext(now_ms=self.now_ms, chance=self.random.draw(16), silent=self.silent)
+            context = DecisionContext(now_ms=self.now_ms, rng=self.random.draw(16), silent=self.silent)
             try:
                 events = decide(draft, command, context)
             except WeftError as error:

@@ -38,46 +38,46 @@ class CommandFuzzer:
     """`hostility` is the chance that a value is hostile."""
 
     def __init__(self, seed, hostility=0.03):
-        self.chance, self._hostility = random.Random(seed), hostility
+        self.rng, self._hostility = random.Random(seed), hostility
 
     def command(self, state):
         self._state = state
         self._region = self._pick([region for _, region in sorted(state.regions.items())], None)
         self._node = self._pick([node for _, node in sorted(state.nodes.items())], None)
-        return self._value(self.chance.choices(KINDS, _WEIGHTS)[0], "")
+        return self._value(self.rng.choices(KINDS, _WEIGHTS)[0], "")
 
     def _pick(self, known, otherwise):
-        return self.chance.choice(known) if known and self.chance.random() < 0.85 else otherwise
+        return self.rng.choice(known) if known and self.rng.random() < 0.85 else otherwise
 
     def _value(self, hint, name):
-        chance, origin, parts = self.chance, typing.get_origin(hint), typing.get_args(hint)
+        rng, origin, parts = self.rng, typing.get_origin(hint), typing.get_args(hint)
         if origin is typing.Annotated:
             return self._value(parts[0], name)
         if origin in (typing.Union, UnionType):
-            return self._value(chance.choice(parts), name)
+            return self._value(rng.choice(parts), name)
         if origin is dict:
-            return {self._value(parts[0], name): self._value(parts[1], name) for _ in range(chance.randrange(3))}
+            return {self._value(parts[0], name): self._value(parts[1], name) for _ in range(rng.randrange(3))}
         if origin is frozenset or (origin is tuple and parts[-1] is ...):
-            return origin(self._value(parts[0], name) for _ in range(chance.randrange(3)))
+            return origin(self._value(parts[0], name) for _ in range(rng.randrange(3)))
         if origin is tuple:
             return tuple(self._value(part, name) for part in parts)
         if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
             return hint(**{one.name: self._value(one.type, one.name) for one in _fields(hint)})
         if isinstance(hint, type) and issubclass(hint, enum.Enum):
-            return chance.choice(list(hint))
+            return rng.choice(list(hint))
         plain = getattr(hint, "__supertype__", hint)
-        if plain in _HOSTILE and chance.random() < self._hostility:
-            return chance.choice(_HOSTILE[plain])
+        if plain in _HOSTILE and rng.random() < self._hostility:
+            return rng.choice(_HOSTILE[plain])
         return self._usual(hint, plain, name)
 
     def _usual(self, hint, plain, name):
-        chance, state, region, node = self.chance, self._state, self._region, self._node
-        number = chance.randrange(12)
+        rng, state, region, node = self.rng, self._state, self._region, self._node
+        number = rng.randrange(12)
         known = {
-            NodeId: lambda: node.node_id if node and chance.random() < 0.7 else f"n{number}",
-            Incarnation: lambda: node.incarnation if node and node.incarnation and number else 1 + chance.randrange(99),
+            NodeId: lambda: node.node_id if node and rng.random() < 0.7 else f"n{number}",
+            Incarnation: lambda: node.incarnation if node and node.incarnation and number else 1 + rng.randrange(99),
             RegionId: lambda: region.region_id if region else "r" + "0" * 16,
-            RegionName: lambda: region.name if region and chance.random() < 0.7 else f"r{number}",
+            RegionName: lambda: region.name if region and rng.random() < 0.7 else f"r{number}",
             AttachmentId: lambda: self._pick(region.attachment_ids if region else (), "a" + "0" * 16),
             ObjectHash: lambda: f"{number:064x}",
             RangeId: lambda: self._pick(sorted(state.ranges.keys()), "r-1-1"),
@@ -86,12 +86,12 @@ class CommandFuzzer:
             return known[hint]()
         if plain is int:
             sizes = {"size_bytes": STRIPE_BYTES * (1 + number), "lend_bytes": STRIPE_BYTES * 50 * number}
-            return sizes.get(name, chance.randrange(3) + (name not in ("index", "indices", "above")))
+            return sizes.get(name, rng.randrange(3) + (name not in ("index", "indices", "above")))
         if plain is str:
-            return {"key": f"{number:064x}", "gone": chance.choice(GONE_REASONS)}.get(name, f"t{number % 4}")
+            return {"key": f"{number:064x}", "gone": rng.choice(GONE_REASONS)}.get(name, f"t{number % 4}")
         if plain is bytes:
             return bytes([number]) * (16 if name in ("gid", "log_id") else 32)
-        return {bool: chance.random() < 0.3, float: chance.random(), msgspec.UnsetType: msgspec.UNSET}.get(plain)
+        return {bool: rng.random() < 0.3, float: rng.random(), msgspec.UnsetType: msgspec.UNSET}.get(plain)
 
 
 _FIELDS = {}

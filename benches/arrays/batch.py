@@ -10,8 +10,8 @@ import weft
 
 if __name__ == "__main__":
     x = weft.connect().array("rows", (200_000, 64), "f4", replicas=2, temporary=True)
-    chance = np.random.default_rng(1)
-    rows = chance.integers(len(x), size=256)
+    rng = np.random.default_rng(1)
+    rows = rng.integers(len(x), size=256)
     x[rows] = values = np.repeat(rows[:, None], 64, axis=1)
     assert np.array_equal(x[rows], values)
     calls = {"row_ms": lambda: x[rows[0]], "batch_ms": lambda: x[rows]}

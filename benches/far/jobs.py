@@ -54,7 +54,7 @@ def _sort(words: Words) -> int:
 
 
 def _columns(words: Words) -> tuple[Words, Words, Any]:
-    """The table of the group-by: keys, values, and room for the result, each a third of the buffer."""
+    """The table of the group-by: keys, values, and space for the result, each a third of the buffer."""
     rows = len(words) // 3
     return words[:rows], words[rows : 2 * rows], words[2 * rows : 3 * rows].view(np.float64)
 
@@ -101,13 +101,13 @@ def _read_at_random(words: Words) -> int:
 
 def _read_hot_set(words: Words) -> int:
     """Reads a fifth of the pages most of the time; which fifth changes eight times."""
-    pages, chance = words.nbytes // PAGE_BYTES, np.random.default_rng(3)
+    pages, rng = words.nbytes // PAGE_BYTES, np.random.default_rng(3)
     hot, count, total = pages // 5, 4 * _reads(words) // _HOT_SETS, 0
     for turn in range(_HOT_SETS):
         first = turn * (pages - hot) // (_HOT_SETS - 1)
-        is_hot = chance.random(count) < _HOT_READS
+        is_hot = rng.random(count) < _HOT_READS
         total += _digest(
-            words, np.where(is_hot, chance.integers(first, first + hot, count), chance.integers(0, pages, count))
+            words, np.where(is_hot, rng.integers(first, first + hot, count), rng.integers(0, pages, count))
         )
     return total
 

@@ -38,12 +38,12 @@ def _files() -> Iterator[Path]:
 
 def _table(rows: int) -> dict[str, "np.ndarray"]:
     """Sales of a shop: when, which product of which customer, how many, at which price."""
-    chance = np.random.default_rng(7)
+    rng = np.random.default_rng(7)
     return {
-        "at_ms": 1_700_000_000_000 + np.cumsum(chance.integers(1, 2_000, rows)),
-        "product": chance.zipf(1.3, rows).clip(max=50_000),
-        "customer": chance.integers(0, 200_000, rows),
-        "price": chance.gamma(2.0, 20.0, rows).round(2),
+        "at_ms": 1_700_000_000_000 + np.cumsum(rng.integers(1, 2_000, rows)),
+        "product": rng.zipf(1.3, rows).clip(max=50_000),
+        "customer": rng.integers(0, 200_000, rows),
+        "price": rng.gamma(2.0, 20.0, rows).round(2),
     }
 
 
@@ -72,7 +72,7 @@ def redis_heap(path: Path, size_bytes: int) -> None:
     """The memory of a Redis that holds users as JSON."""
     if not shutil.which("redis-server"):
         raise Unavailable("redis-server is not installed")
-    socket, chance = path.with_suffix(".socket"), random.Random(5)
+    socket, rng = path.with_suffix(".socket"), random.Random(5)
     command = ["redis-server", "--port", "0", "--unixsocket", str(socket), "--save", ""]
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=path.parent)
     try:
@@ -82,12 +82,12 @@ def redis_heap(path: Path, size_bytes: int) -> None:
                 raise Unavailable("redis-server does not start")
             time.sleep(0.01)
         words = Path("/usr/share/dict/words")
-        names = words.read_text().split() if words.exists() else [f"{chance.getrandbits(32):x}" for _ in range(5_000)]
+        names = words.read_text().split() if words.exists() else [f"{rng.getrandbits(32):x}" for _ in range(5_000)]
         users = (
             {
                 "id": number,
-                "name": chance.choice(names),
-                "mail": f"{chance.choice(names)}@example.org",
+                "name": rng.choice(names),
+                "mail": f"{rng.choice(names)}@example.org",
                 "visits": number % 97,
             }
             for number in range(size_bytes // 200)

@@ -13,7 +13,7 @@ from weft.cli.demo.crew import Crew
 from weft.config.cluster_variables import OWN_SETTINGS
 
 SECRET = "a benchmark's secret, of enough letters"
-PATIENCE_MS = 5_000
+TIMEOUT_MS = 5_000
 """A late answer should count as slow here, and not as a miss."""
 
 
@@ -50,7 +50,7 @@ def calls(cache: weft.Cache, operation: Operation, memory: memoryview) -> Callab
 
 def main() -> None:
     wanted, memory = operations(), memoryview(np.ones(WALK_BYTES, np.uint8))
-    with lenders(1, 2 * WALK_BYTES) as (cluster, _), cluster.cache("bench", timeout=PATIENCE_MS / 1000) as cache:
+    with lenders(1, 2 * WALK_BYTES) as (cluster, _), cluster.cache("bench", timeout=TIMEOUT_MS / 1000) as cache:
         results = measure_all(wanted, lambda operation: calls(cache, operation, memory), memory)
     finish(results)
 

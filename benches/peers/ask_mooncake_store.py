@@ -27,7 +27,7 @@ from timing import (
 )
 
 SEGMENT_BYTES = 16 * WALK_BYTES
-"""Room for all that is written: a full Mooncake Store refuses writes until it has evicted."""
+"""Space for all that is written: a full Mooncake Store refuses writes until it has evicted."""
 
 
 def joined(master: str, segment_bytes: int) -> MooncakeDistributedStore:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from timing import FILLED, START_SECONDS_MAX, WALK_BYTES, Operation, daemon, finish, measure, operations
 
-ROOM_BYTES = WALK_BYTES + (1 << 20)
+SPACE_BYTES = WALK_BYTES + (1 << 20)
 
 
 class Connection:
@@ -30,7 +30,7 @@ class Connection:
         # Python polls a socket with a time-out before every call. A blocking socket is faster.
         self._socket.settimeout(None)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.answer = memoryview(bytearray(ROOM_BYTES))
+        self.answer = memoryview(bytearray(SPACE_BYTES))
 
     def ask(self, parts: list[bytes], answer_bytes: int, at: int = 0) -> None:
         """Sends a request, and receives an answer of known length into the buffer, from `at` on."""

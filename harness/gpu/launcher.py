@@ -119,9 +119,9 @@ class Launcher:
         # Fragments and the counter are in pinned memory, which the kernel accesses directly. For 32 KiB that are read
         # once, this is faster than a copy before the launch.
         pinned = self._pinned.allocate(max(16, len(fragments)) + 16, stream=self._stream)
-        room = bytes_at(int(pinned.handle), pinned.size)
-        room[:16] = bytes(16)
-        room[16 : 16 + len(fragments)] = fragments
+        space = bytes_at(int(pinned.handle), pinned.size)
+        space[:16] = bytes(16)
+        space[16 : 16 + len(fragments)] = fragments
         if count:
             config = core.LaunchConfig(grid=min(self._grid_max, -(-count * tiles // WARPS)), block=THREADS)
             core.launch(
@@ -137,7 +137,7 @@ class Launcher:
                 numpy.uint64(target_bytes),
                 int(pinned.handle),
             )
-        return Gathering(self._stream.record(), pinned, room[:4])
+        return Gathering(self._stream.record(), pinned, space[:4])
 
 
 def bytes_at(address: int, size: int) -> memoryview:

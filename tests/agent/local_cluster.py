@@ -266,7 +266,7 @@ class LocalCluster:
             http=self.wire,
             listen=listen,
             clock=AsyncSystemClock(),
-            chance=random.Random(order),
+            rng=random.Random(order),
             status_log=StatusLog(announce=announced.append, remark=remarks.append),
             read_load=lambda: self.load,
             read_gpus=lambda: self.gpus,

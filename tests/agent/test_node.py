@@ -164,7 +164,7 @@ async def test_node_of_a_large_cluster_knows_its_successor_and_its_sources(
     monkeypatch.setattr("weft.agent.heartbeats.Directory.refresh", lambda *_: pytest.fail("all endpoints were fetched"))
     known: dict[FakeMemory, set[str]] = {}
     monkeypatch.setattr(FakeMemory, "learn", lambda memory, records: known.update({memory: set(records)}))
-    # The ring is c, b, a, and only a and c have room for the region.
+    # The ring is c, b, a, and only a and c have space for the region.
     nodes = {name: await local.start(name, lend_mib=size) for name, size in (("a", 128), ("b", 0), ("c", 64))}
     await until(lambda: [known.get(node.memory) for node in nodes.values()] == [{*"ac"}, {*"ba"}, {*"cb"}])
 
@@ -384,7 +384,7 @@ def test_retry_pauses_grow_and_differ_between_nodes() -> None:
     async def never(*_: object) -> Any:
         raise AssertionError("this node must not connect")
 
-    async def pauses(chance: int) -> list[float]:
+    async def pauses(rng: int) -> list[float]:
         slept: list[float] = []
 
         class Recording(AsyncSystemClock):
@@ -397,7 +397,7 @@ def test_retry_pauses_grow_and_differ_between_nodes() -> None:
             http=SimpleNamespace(send=never),
             listen=never,
             clock=Recording(),
-            chance=random.Random(chance),
+            rng=random.Random(rng),
             status_log=StatusLog(announce=[].append, remark=[].append),
         )
         for _ in range(12):

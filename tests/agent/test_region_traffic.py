@@ -1,4 +1,4 @@
-"""A heartbeat has room for the traffic of only some regions."""
+"""A heartbeat has space for the traffic of only some regions."""
 
 from weft.agent.region_traffic import RegionTraffic
 

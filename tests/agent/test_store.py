@@ -257,23 +257,25 @@ def test_disk_error_leaves_no_partial_object(tmp_path: Path, error_number: int, 
 
 
 @pytest.mark.parametrize(
-    ("error_number", "countdown", "room_bytes"),
+    ("error_number", "countdown", "space_bytes"),
     [(errno.EDQUOT, 3, CHUNK_BYTES), (errno.EIO, 3, 0), (errno.EROFS, 1, 0)],
     ids=["quota", "broken", "read-only"],
 )
-def test_failed_write_limits_reported_room(tmp_path: Path, error_number: int, countdown: int, room_bytes: int) -> None:
+def test_failed_write_limits_reported_space(
+    tmp_path: Path, error_number: int, countdown: int, space_bytes: int
+) -> None:
     now_s = 1_000.0
     store = Store(tmp_path, spare_bytes=0, now_s=lambda: now_s)
-    room_before_bytes = store.free_bytes
+    space_before_bytes = store.free_bytes
     store._disk = FailingDisk(error_number, countdown)
     with pytest.raises(WeftError):
         keep(store, bytes(2 * CHUNK_BYTES))
-    assert store.free_bytes == room_bytes < room_before_bytes
+    assert store.free_bytes == space_bytes < space_before_bytes
     now_s += 3_600
-    assert store.free_bytes > room_bytes
+    assert store.free_bytes > space_bytes
 
 
-def test_shortage_of_descriptors_does_not_limit_room(store: Store) -> None:
+def test_shortage_of_descriptors_does_not_limit_space(store: Store) -> None:
     store._disk = FailingDisk(errno.EMFILE, 1)
     with pytest.raises(StoreFailed):
         keep(store, SMALL)

@@ -9,7 +9,7 @@ import pytest
 
 from harness.fakes import FakeClock
 from tests.api_client import ApiClient, running_coordinator
-from tests.availability.lab import ALL, Chance
+from tests.availability.lab import ALL, Rng
 from weft.ledger.availability.layer import LayerHealth, commit_to
 from weft.ledger.availability.layers import MemoryLayer
 from weft.model.availability import LAYER_BLOB_BYTES_MAX, AvailabilityPolicy, Role
@@ -49,7 +49,7 @@ class LayeredCoordinator:
 @asynccontextmanager
 async def with_layers(roles: tuple[Role, ...] = ALL) -> AsyncIterator[LayeredCoordinator]:
     clock = FakeClock()
-    layers = {role: MemoryLayer(clock, Chance(role)) for role in roles}
+    layers = {role: MemoryLayer(clock, Rng(role)) for role in roles}
     async with running_coordinator(layers=layers, availability=NO_TIMER) as client:
         yield LayeredCoordinator(client, layers)
 
@@ -68,8 +68,8 @@ async def test_posted_blob_is_read_by_commitment(setup: LayeredCoordinator) -> N
     posted = await setup.client.ok("POST", "/da/post", {"data_hex": HELLO})
     assert posted == {"success": True, "commitment": COMMITMENT, "height": posted["height"]}
     assert posted["height"] >= 1
-    for spelled in (COMMITMENT, COMMITMENT.upper()):
-        found = await setup.client.ok("GET", f"/da/blob/{spelled}")
+    for formatted in (COMMITMENT, COMMITMENT.upper()):
+        found = await setup.client.ok("GET", f"/da/blob/{formatted}")
         assert found == {"commitment": COMMITMENT, "size_bytes": 11, "data_hex": HELLO}
     again = await setup.client.ok("POST", "/da/post", {"data_hex": HELLO})
     assert again == posted, "equal bytes are the same blob"

@@ -213,11 +213,11 @@ async def test_metrics_prefer_json_if_accepted(client: ApiClient) -> None:
     )
 
 
-@pytest.mark.parametrize(("given", "spelled"), [("0x1000", "0x1000"), ("4096", "0x1000"), ("0X1f", "0x1f")])
-async def test_page_address_may_be_hexadecimal_or_decimal(client: ApiClient, given: str, spelled: str) -> None:
+@pytest.mark.parametrize(("given", "formatted"), [("0x1000", "0x1000"), ("4096", "0x1000"), ("0X1f", "0x1f")])
+async def test_page_address_may_be_hexadecimal_or_decimal(client: ApiClient, given: str, formatted: str) -> None:
     await client.ok("POST", "/cluster", CLUSTER)
     page = await client.ok("GET", f"/pages/{given}")
-    assert (page["gpa"], page["region"], page["owner_node"]) == (spelled, None, None)
+    assert (page["gpa"], page["region"], page["owner_node"]) == (formatted, None, None)
 
 
 @pytest.mark.parametrize("given", ["invalid", "0xzz", "-1", "1.5", str(2**64)])

@@ -28,7 +28,7 @@ def run_with_committee(scenario: Callable[[AsyncClient], Awaitable[Any]]) -> Any
         process = cluster.hosts["c2"].process
         assert process is not None
         http = SimulatedHttp(cluster.network, process, "c1")
-        return cluster.run(scenario(AsyncClient(http=http, clock=process.clock, chance=process.chance, token="")), "c2")
+        return cluster.run(scenario(AsyncClient(http=http, clock=process.clock, chance=process.rng, token="")), "c2")
     finally:
         cluster.close()
 

@@ -39,7 +39,7 @@ CLUSTER = ClusterId(bytes(16))
 ALL = (Role.PRIMARY, Role.SECONDARY, Role.EMERGENCY)
 
 
-class Chance:
+class Rng:
     def __init__(self, seed: object) -> None:
         self._random = random.Random(f"lab {seed}")
 
@@ -67,7 +67,7 @@ class Lab:
     ) -> None:
         self.loop = SimulatedLoop(seed)
         self.clock = ProcessClock(self.loop, started_s=500.0)
-        self.layers = {role: MemoryLayer(self.clock, Chance((seed, role))) for role in roles}
+        self.layers = {role: MemoryLayer(self.clock, Rng((seed, role))) for role in roles}
         self.journal = KeptJournal()
         self.directory = directory
         self.log = io.StringIO()
@@ -101,7 +101,7 @@ class Lab:
         self.coordinator = make_coordinator(
             self.journal,
             self.clock,
-            Chance((self._seed, self.lives)),
+            Rng((self._seed, self.lives)),
             Log(self.log, self.clock.now_ms),
             secret=self.secret,
             name=f"lab-{self.lives}",

@@ -50,13 +50,13 @@ async def test_stopped_process_makes_up_one_check(lab: Lab) -> None:
     check_times_s: list[float] = []
     check = availability.monitor.check
 
-    async def check_recorded(role: Role, patience_ms: int | None = None) -> None:
+    async def check_recorded(role: Role, timeout_ms: int | None = None) -> None:
         if role is Role.PRIMARY:
             check_times_s.append(lab.loop.time())
         if role is Role.PRIMARY and len(check_times_s) == 2:
             # This process does not run for a minute, as after a SIGSTOP.
             await asyncio.sleep(60.0)
-        await check(role, patience_ms)
+        await check(role, timeout_ms)
 
     availability.monitor.check = check_recorded  # type: ignore[method-assign]
     await asyncio.sleep(70.0)

@@ -86,7 +86,7 @@ class ArrayWriters(Workload):
 
     def kill_writer(self) -> None:
         self.check_writers()
-        (writer := self.chance.choice(self.writers)).kill()
+        (writer := self.rng.choice(self.writers)).kill()
         writer.start()
         self.counts["kill-writer"] += 1
 
@@ -94,7 +94,7 @@ class ArrayWriters(Workload):
         return elapsed_s >= self.sizes.seconds
 
     def inflict(self, fault: str) -> None:
-        name = self.chance.choice(self.chance.choice(self.extents())["replicas"])["node_id"]
+        name = self.rng.choice(self.rng.choice(self.extents())["replicas"])["node_id"]
         self.await_writes()
         if fault == "drain-lender":
             self.kill_writer()

@@ -33,13 +33,13 @@ def block_of(key: int) -> memoryview:
     return CONTENT[key * 97 :][:size_bytes]
 
 
-def use(cache: weft.Cache, chance: random.Random, ending: threading.Event) -> Counter[str]:
+def use(cache: weft.Cache, rng: random.Random, ending: threading.Event) -> Counter[str]:
     """Use the cache until the run ends. Counts hits, wrong blocks and the longest call."""
     seen = Counter[str]()
     while not ending.is_set():
-        keys = chance.sample(range(KEY_COUNT), chance.choice((1, 5, 70, 150)))
+        keys = rng.sample(range(KEY_COUNT), rng.choice((1, 5, 70, 150)))
         names, blocks = [f"block {key}" for key in keys], [block_of(key) for key in keys]
-        buffers, action, began_s = [bytearray(len(block)) for block in blocks], chance.random(), time.monotonic()
+        buffers, action, began_s = [bytearray(len(block)) for block in blocks], rng.random(), time.monotonic()
         if action < 0.6:
             cache.put(names, blocks)
         elif action < 0.63:
@@ -60,9 +60,7 @@ class CacheUsers(Workload):
         self.cache, self.evicted_before, self.ending = self.client.cache("run"), Counter[str](), threading.Event()
         threads = self.stack.enter_context(ThreadPoolExecutor(3))
         self.stack.callback(self.ending.set)
-        self.users = [
-            threads.submit(use, self.cache, random.Random(self.chance.random()), self.ending) for _ in range(3)
-        ]
+        self.users = [threads.submit(use, self.cache, random.Random(self.rng.random()), self.ending) for _ in range(3)]
 
     def is_done(self, elapsed_s: float) -> bool:
         has_failed = elapsed_s > DEADLINE_S or any(user.done() for user in self.users)
@@ -73,7 +71,7 @@ class CacheUsers(Workload):
         for name, counts in self.cache.stats().lenders.items():
             self.counts["evictions"] += max(0, counts.evictions - self.evicted_before[name])
             self.evicted_before[name] = counts.evictions
-        lender = self.chance.choice(list(self.cluster.nodes.values()))
+        lender = self.rng.choice(list(self.cluster.nodes.values()))
         if fault == "stop-lender":
             lender.child.process.send_signal(signal.SIGSTOP)
             time.sleep(0.3)
@@ -86,7 +84,7 @@ class CacheUsers(Workload):
             with suppress(WeftError):
                 self.client.region(f"taken-{secrets.token_hex(4)}", size=2 * LEND_MIB * MIB).wait_ready().delete()
         else:
-            self.client.cache(self.cache.name, size=self.chance.choice((20, 64, 64)) * MIB).close()
+            self.client.cache(self.cache.name, size=self.rng.choice((20, 64, 64)) * MIB).close()
 
     def check(self) -> None:
         self.ending.set()

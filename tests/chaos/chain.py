@@ -39,7 +39,7 @@ class Chain(Outage):
             f"WEFT_COORDINATOR={hosts[0].address}:8080",
         )
         for machine in self.lenders:
-            invitation = f"{secret}@{self.chance.choice(hosts).address}"
+            invitation = f"{secret}@{self.rng.choice(hosts).address}"
             machine.run("env", "WEFT_DISCOVERY=off", "weft", "up", "--join", invitation, "--lend", f"{LENT_MIB}MiB")
         self.start_loads()
         self.acknowledged, self.stopping = [], Event()

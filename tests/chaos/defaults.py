@@ -94,7 +94,7 @@ class Defaults(Workload):
 
     def disturb_quiet_array(self) -> str:
         """Kill its overlapping writers in the middle of their writes, and return its digest."""
-        writers = [self.program(host, "quiet", number) for number, host in enumerate(self.chance.sample(self.hosts, 2))]
+        writers = [self.program(host, "quiet", number) for number, host in enumerate(self.rng.sample(self.hosts, 2))]
         for writer in writers:
             writer.launch()
         self.wait(lambda: all("written" in writer.log for writer in writers))
@@ -107,11 +107,11 @@ class Defaults(Workload):
         return elapsed_s >= self.sizes.seconds
 
     def inflict(self, fault: str) -> None:
-        victim = self.chance.choice(self.hosts)
+        victim = self.rng.choice(self.hosts)
         self.say(f"{fault}, {victim.name}")
         others = [host for host in self.hosts if host != victim]
         (self.folder / "stop").unlink(missing_ok=True)
-        members = [self.program(host, "member", number) for number, host in enumerate(self.chance.sample(others, 2))]
+        members = [self.program(host, "member", number) for number, host in enumerate(self.rng.sample(others, 2))]
         for member in members:
             member.launch()
         self.await_progress()

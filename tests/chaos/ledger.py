@@ -103,10 +103,10 @@ class Ledger(Workload):
 
     def inflict(self, fault: str) -> None:
         """Kill a process after a random time, unless it is down then. Outages overlap."""
-        due_s = time.monotonic() + self.chance.expovariate(1 / _KILL_S_MEAN)
+        due_s = time.monotonic() + self.rng.expovariate(1 / _KILL_S_MEAN)
         self.crew.until(lambda: time.monotonic() >= due_s, _REST_S_MAX, "the next fault is due")
-        victim = self.chance.choice(self.crew.of_kind[fault.removeprefix("kill-")])
-        down_s = self.chance.uniform(*_DOWN_S)
+        victim = self.rng.choice(self.crew.of_kind[fault.removeprefix("kill-")])
+        down_s = self.rng.uniform(*_DOWN_S)
         if victim.is_alive:
             self.crew.kill(victim, down_s)
             self.counts["processes killed"] += 1

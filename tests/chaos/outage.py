@@ -54,7 +54,7 @@ class Outage(Workload):
         self.secret, self.journal = secrets.token_hex(32), self.start_journal(database)
         self.as_user = ("env", f"WEFT_SECRET={self.secret}", f"WEFT_COORDINATOR={self.coordinators[0].address}:8080")
         self.running = {machine: self.start_coordinator(machine) for machine in self.coordinators}
-        self.loads, self.killed, self.to_restart = {}, set(), self.chance.sample(self.lenders, len(self.lenders))
+        self.loads, self.killed, self.to_restart = {}, set(), self.rng.sample(self.lenders, len(self.lenders))
         self.start_loads()
 
     def logs(self):
@@ -91,11 +91,11 @@ class Outage(Workload):
 
     def start_loads(self):
         for machine in self.lenders:
-            invitation = f"{self.secret}@{self.chance.choice(self.coordinators).address}"
+            invitation = f"{self.secret}@{self.rng.choice(self.coordinators).address}"
             machine.run("env", "WEFT_DISCOVERY=off", "weft", "up", "--join", invitation, "--lend", f"{LENT_MIB}MiB")
-        array_replicas, job_replicas = self.chance.randint(1, 2), self.chance.randint(1, 2)
+        array_replicas, job_replicas = self.rng.randint(1, 2), self.rng.randint(1, 2)
         self.python(f"import weft; weft.connect().array('shared', (2, 1 << 21), 'i4', replicas={array_replicas})")
-        mode = ("WEFT_RUN_GATE=on", "WEFT_HIDE_KERNEL_FEATURES=after-5.10") if self.chance.random() < 0.5 else ()
+        mode = ("WEFT_RUN_GATE=on", "WEFT_HIDE_KERNEL_FEATURES=after-5.10") if self.rng.random() < 0.5 else ()
         run = (*mode, "weft", "run", "--local", f"{LOCAL_MIB}MiB", "--replicas", str(job_replicas), "--")
         loads = [("job", JOB_MIB), ("array", 0), ("array", 1), ("mapping", 0), ("dataset", 0)]
         for kind, number in loads:
@@ -158,13 +158,13 @@ class Outage(Workload):
         self.killed.add(victim)
 
     def cut_network(self, seconds):
-        is_silent = self.chance.random() < 0.5
+        is_silent = self.rng.random() < 0.5
         for machine in self.all:
             set_connected(machine, False, is_silent=is_silent)
         time.sleep(seconds)
-        for machine in self.chance.sample(self.all, len(self.all)):
+        for machine in self.rng.sample(self.all, len(self.all)):
             set_connected(machine, True)
-            time.sleep(self.chance.random())
+            time.sleep(self.rng.random())
         restored_s = time.monotonic()
         self.await_progress()
         self.say(f"the network failed for {seconds} s; all programs ran {time.monotonic() - restored_s:.1f} s later")

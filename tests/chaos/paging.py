@@ -62,7 +62,7 @@ class _Paging(Workload):
 
     def inflict(self, fault: str) -> None:
         wait_until(lambda: self.has_exited() or self.is_whole(), deadline_s=120.0)
-        lender = self.chance.choice(list(self.cluster.nodes.values()))
+        lender = self.rng.choice(list(self.cluster.nodes.values()))
         if fault == "kill-lender":
             lender.child.kill()
         else:  # It moves its memory first, while the program writes to it.

@@ -33,7 +33,7 @@ class Rotation(Outage):
             self.command.start()
             for number, phase in enumerate(Phase):
                 self.await_phase(old, phase)
-                time.sleep(self.chance.choice([0, 0, self.chance.random()]))
+                time.sleep(self.rng.choice([0, 0, self.rng.random()]))
                 yield (fault := faults[(turn + number) % len(faults)])
                 self.say(f"{fault} in the phase {phase}")
             self.check_rotation(old)
@@ -42,7 +42,7 @@ class Rotation(Outage):
         if (victim := {"kill-command": self.command, "kill-node": self.node}.get(fault)) is None:
             writer = self.writer()
             followers = [one for one in self.coordinators if one != writer]
-            victim = self.running[writer if fault == "kill-writer" else self.chance.choice(followers)]
+            victim = self.running[writer if fault == "kill-writer" else self.rng.choice(followers)]
         victim.kill()
         victim.start()
 

@@ -37,7 +37,7 @@ class Workload(ABC):
 
     def __init__(self, seed: int, sizes: Sizes, folder: Path, stack: ExitStack) -> None:
         self.seed, self.sizes, self.folder, self.stack = seed, sizes, folder, stack
-        self.chance, self.counts, self.began_s = random.Random(seed), Counter[str](), time.monotonic()
+        self.rng, self.counts, self.began_s = random.Random(seed), Counter[str](), time.monotonic()
         self.services: list[Service] = []
         self.cluster: Cluster | None = None
 
@@ -59,9 +59,9 @@ class Workload(ABC):
     def plan(self, faults: Sequence[str]) -> Iterator[str]:
         """Each fault once, in random order, and then random ones until the run is long enough."""
         began_s = time.monotonic()
-        yield from self.chance.sample(faults, len(faults))
+        yield from self.rng.sample(faults, len(faults))
         while not self.is_done(time.monotonic() - began_s):
-            yield self.chance.choice(faults)
+            yield self.rng.choice(faults)
 
     def own(self, service: Service) -> Service:
         """Kill this service at the end, and keep its output if the run fails."""

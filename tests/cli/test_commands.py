@@ -29,7 +29,7 @@ def no_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     # The advice differs while another user runs Weft on this machine.
     monkeypatch.setattr("weft.config.other_user._owner", lambda _: None)
     # The commands retry for a while, but the tests need not wait.
-    monkeypatch.setattr("weft.client.connection.command_timeout.PATIENCE_S", 0.1)
+    monkeypatch.setattr("weft.client.connection.command_timeout.TIMEOUT_S", 0.1)
 
 
 def invoke(*arguments: str) -> Result:

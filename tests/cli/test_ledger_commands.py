@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 
 from harness.fakes import FakeClock
 from tests.api_client import running_coordinator
-from tests.availability.lab import ALL, Chance
+from tests.availability.lab import ALL, Rng
 from weft.cli.__main__ import weft
 from weft.ledger.availability.layers import MemoryLayer
 from weft.model.availability import AvailabilityPolicy, Role
@@ -25,7 +25,7 @@ class RunningCoordinator:
     """A coordinator with layers in memory, on a local port, in its own thread."""
 
     def __init__(self) -> None:
-        self.layers = {role: MemoryLayer(FakeClock(), Chance(role)) for role in ALL}
+        self.layers = {role: MemoryLayer(FakeClock(), Rng(role)) for role in ALL}
         self.url = ""
         self._up, self._down = threading.Event(), asyncio.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True)

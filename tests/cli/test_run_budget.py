@@ -54,7 +54,7 @@ def test_lone_process_that_thrashes_gets_the_rest_of_its_cgroup(monkeypatch, may
 
 
 @pytest.mark.parametrize(("available", "expected"), [(900, [850, 950, 1150, 900, 800]), (128, [850, 880, 800])])
-def test_job_without_remote_memory_gets_room_as_its_pages_return(monkeypatch, available, expected):
+def test_job_without_remote_memory_gets_space_as_its_pages_return(monkeypatch, available, expected):
     memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=available * MIB)
     monkeypatch.setattr("weft.jobs.supervision.budget_keeper.measure_memory", lambda: memory)
     sent = []

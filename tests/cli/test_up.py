@@ -308,7 +308,7 @@ def test_interrupted_move_is_finished(tmp_path: Path) -> None:
 
 
 class FullCluster:
-    """The answers of a coordinator whose other nodes have no room."""
+    """The answers of a coordinator whose other nodes have no space."""
 
     is_drained = False
 

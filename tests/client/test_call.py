@@ -102,7 +102,7 @@ def test_pauses_grow_until_deadline() -> None:
     http = ScriptedHttp(*[Unreachable("down") for _ in range(100)])
 
     with pytest.raises(Unreachable):
-        perform(CoordinatorApi(patience_s=10).region("x"), http, clock)
+        perform(CoordinatorApi(timeout_s=10).region("x"), http, clock)
 
     assert clock.at_s <= 1010
     assert clock.slept_s[0] <= 0.05
@@ -111,14 +111,14 @@ def test_pauses_grow_until_deadline() -> None:
 
 
 def test_callers_retry_at_different_times() -> None:
-    def pauses(chance: int) -> list[float]:
+    def pauses(rng: int) -> list[float]:
         clock = FakeClock()
         with pytest.raises(Unreachable):
             run(
-                CoordinatorApi(patience_s=10).region("x"),
+                CoordinatorApi(timeout_s=10).region("x"),
                 ScriptedHttp(*[Unreachable("down") for _ in range(100)]),
                 clock,
-                random.Random(chance),
+                random.Random(rng),
             )
         return clock.slept_s
 
@@ -139,12 +139,12 @@ def test_permanent_error_is_not_retried() -> None:
 def test_request_timeout_is_limited_by_deadline() -> None:
     http = ScriptedHttp(answer(region_body()))
 
-    perform(CoordinatorApi(patience_s=0.5).region("x"), http)
+    perform(CoordinatorApi(timeout_s=0.5).region("x"), http)
 
     assert http.timeouts_s == [0.5]
 
 
-def test_long_request_may_exceed_patience() -> None:
+def test_long_request_may_exceed_timeout() -> None:
     http = ScriptedHttp(*[refusal("DA_PRIMARY_UNHEALTHY", "it is out", 409)] * 10)
 
     with pytest.raises(PrimaryUnhealthy):

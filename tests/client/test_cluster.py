@@ -29,7 +29,7 @@ def no_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 def cluster_of(http: ScriptedHttp) -> weft.Cluster:
     return weft.Cluster(
-        http, url="http://c", secret=b"s", token=None, holder="me", clock=FakeClock(), chance=random.Random(1)
+        http, url="http://c", secret=b"s", token=None, holder="me", clock=FakeClock(), rng=random.Random(1)
     )
 
 

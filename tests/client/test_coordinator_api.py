@@ -55,7 +55,7 @@ def test_wait_for_deleted_region_is_limited() -> None:
     http = ScriptedHttp(*[answer(region_body(state="deleting"))] * 100)
 
     with pytest.raises(TimedOut, match="still exists after 1 s"):
-        perform(CoordinatorApi(patience_s=1).find_or_plan_region("scratch", 4 * MIB), http)
+        perform(CoordinatorApi(timeout_s=1).find_or_plan_region("scratch", 4 * MIB), http)
 
 
 def test_region_of_other_size_is_refused() -> None:

@@ -31,7 +31,7 @@ class ScriptedCoordinator(CoordinatorApi):
         self.answer = answer
         self.asked: EndpointList | None = None
 
-    def endpoints(self, patience_s: float | None = None, *, since: EndpointList | None = None) -> Any:
+    def endpoints(self, timeout_s: float | None = None, *, since: EndpointList | None = None) -> Any:
         self.asked = since
         return self._give()
 

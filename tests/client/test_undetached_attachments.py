@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from weft.client.regions import undetached_attachments
-from weft.client.regions.undetached_attachments import RELEASE_PATIENCE_S, finish
+from weft.client.regions.undetached_attachments import RELEASE_TIMEOUT_S, finish
 from weft.model.errors import Unreachable
 
 
@@ -39,8 +39,8 @@ class Held:
     def lenders_waited_for(self) -> tuple[frozenset[str], frozenset[str]]:
         return self.lenders, frozenset()
 
-    def release(self, patience_s: float | None) -> None:
-        self.waits.append(patience_s)
+    def release(self, timeout_s: float | None) -> None:
+        self.waits.append(timeout_s)
         raise Unreachable("cannot reach the coordinator")
 
     def peers(self) -> list[Any]:
@@ -71,7 +71,7 @@ def end(held: Any) -> list[float | None]:
 def test_only_first_attachment_waits_for_lost_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(undetached_attachments, "_silent_since_s", {})
     monkeypatch.setattr(undetached_attachments, "fail_at_exit", lambda: None)
-    assert end(Held("a", "b")) == [None, RELEASE_PATIENCE_S]
+    assert end(Held("a", "b")) == [None, RELEASE_TIMEOUT_S]
     assert [end(Held("a")) for _ in range(100)] == [[50, 0.05]] * 100
     assert end(Held("c")) == [None, None, 0.05], "a lender that answers has its usual time"
     assert end(Held("a", "c")) == [3_000, 0.05]

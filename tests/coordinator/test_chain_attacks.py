@@ -53,7 +53,7 @@ def test_rotation_to_the_current_secret_locks_no_member_out(cluster):
 
 
 def test_block_of_many_transactions_is_rejected_unread(cluster, monkeypatch):
-    """A block has room for ten million, and a member responds to nothing while it reads them."""
+    """A block has space for ten million, and a member responds to nothing while it reads them."""
     calls = []
 
     def count(module, name):

@@ -21,13 +21,13 @@ READS = [route.path for route in ROUTES if route.method == "GET" and "{" not in 
 
 
 def submitted(fuzzer, state):
-    chance = fuzzer.chance
+    rng = fuzzer.rng
     body = bytearray(msgspec.msgpack.encode(fuzzer.command(state), order="sorted"))
-    if chance.random() < 0.03:
-        body[chance.randrange(len(body))] = chance.randrange(256)
-    request_id = chance.choices([f"id{chance.randrange(50)}", "", "a~b"], [100, 1, 1])[0]
-    actor = chance.choices([None, "ada@bob", "\x1b[2J"], [50, 50, 1])[0]
-    return Submitted(request_id, chance.random() < 0.2, actor, bytes(body))
+    if rng.random() < 0.03:
+        body[rng.randrange(len(body))] = rng.randrange(256)
+    request_id = rng.choices([f"id{rng.randrange(50)}", "", "a~b"], [100, 1, 1])[0]
+    actor = rng.choices([None, "ada@bob", "\x1b[2J"], [50, 50, 1])[0]
+    return Submitted(request_id, rng.random() < 0.2, actor, bytes(body))
 
 
 def commit_as_writer(cluster, program, commands):

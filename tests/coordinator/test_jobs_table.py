@@ -6,7 +6,7 @@ from harness.fakes import FakeClock
 from weft.coordinator.liveness.pool_and_load_reports import POOLS_PER_NODE_MAX, NodeObservations
 from weft.coordinator.scheduling.session_slots import Jobs
 from weft.ledger.core.engine_choice import Candidate, JobNeeds
-from weft.model.engine_pool import PoolSnapshot, Seat
+from weft.model.engine_pool import PoolSnapshot, ReplicaKey
 from weft.model.errors import PlacementNotFound
 from weft.model.ids import NodeId, PlacementId
 
@@ -45,23 +45,27 @@ def test_replicas_per_node_are_bounded() -> None:
 
 
 def test_slot_stays_reserved_until_its_replica_is_reported() -> None:
-    reported: list[tuple[str, list[Seat] | None]] = []
+    reported: list[tuple[str, list[ReplicaKey] | None]] = []
     observations = NodeObservations()
     observations.on_pools(lambda node_id, seats: reported.append((node_id, None if seats is None else sorted(seats))))
     one, two, three = (
         PoolSnapshot(pool_id=name, ready=True, slots_free=1, slots_total=1) for name in ("one", "two", "three")
     )
-    node_id, seats = NodeId("a"), [one.seat, two.seat, three.seat]
+    node_id, seats = NodeId("a"), [one.replica_key, two.replica_key, three.replica_key]
     assert not observations.store_some_pools(node_id, [one], seats), "two of them are not known yet"
     assert observations.store_some_pools(node_id, [two, three], seats)
-    assert dict(observations.pools_of(node_id)) == {pool.seat: pool for pool in (one, two, three)}
+    assert dict(observations.pools_of(node_id)) == {pool.replica_key: pool for pool in (one, two, three)}
     assert observations.store_some_pools(node_id, [three], seats[1:]), "a seat that is not listed is removed"
     assert list(observations.pools_of(node_id)) == seats[1:]
-    assert reported == [("a", [one.seat]), ("a", sorted(seats[1:])), ("a", sorted([one.seat, three.seat]))]
+    assert reported == [
+        ("a", [one.replica_key]),
+        ("a", sorted(seats[1:])),
+        ("a", sorted([one.replica_key, three.replica_key])),
+    ]
     jobs = Jobs(FakeClock())
     for pool in (two, three):
         jobs.promise(PlacementId(pool.pool_id), Candidate(node_id, pool, 0, 0), JobNeeds(), None)
-    jobs.settle(node_id, [three.seat])
+    jobs.settle(node_id, [three.replica_key])
     assert [key[1] for key in jobs.promised] == ["two"]
     jobs.settle(node_id)
     assert not jobs.promised

@@ -120,8 +120,8 @@ async def test_unchanged_namespace_gets_nothing_twice(stage: CelestiaStage, tmp_
 
 async def test_mock_layer_gets_log_again_after_restart(tmp_path: Path) -> None:
     for start in range(2):
-        clock, chance = SystemClock(), SystemRandom()
-        layers = open_layers(LayerSettings(primary=MockSettings()), clock, chance, KEY, tmp_path)
+        clock, rng = SystemClock(), SystemRandom()
+        layers = open_layers(LayerSettings(primary=MockSettings()), clock, rng, KEY, tmp_path)
         async with running_coordinator(
             SqliteJournal(tmp_path), layers=layers, availability=POLICY, directory=tmp_path
         ) as client:

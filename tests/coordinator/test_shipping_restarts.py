@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from harness.core import register_node
-from tests.availability.lab import CLUSTER, KEY, POLICY, Chance, Lab, list_as_earlier_version, until
+from tests.availability.lab import CLUSTER, KEY, POLICY, Lab, Rng, list_as_earlier_version, until
 from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
 from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.writer import Writer
@@ -131,7 +131,7 @@ async def test_different_batch_at_same_position_does_not_count(lab: Lab, differs
     await lab.register_each(range(150))
     wrapped = lab.wrapped
     await lab.kill()
-    lab.layers[P] = MemoryLayer(lab.clock, Chance("another primary"))
+    lab.layers[P] = MemoryLayer(lab.clock, Rng("another primary"))
     for sealed in await lab.journal.read(Position(0), 1_000):
         batch = sealed.batch
         rival = seal(msgspec.structs.replace(batch, at_ms=batch.at_ms + 1))
@@ -152,7 +152,7 @@ async def test_deposed_writer_ships_only_after_new_term(lab: Lab, count: int) ->
     before = layer.counts.post_count
     log = Log(lab.log, lab.clock.now_ms)
     seal = lab.coordinator._journal.seal
-    other = JournalBackend(Writer(log, Metrics()), lab.journal, lab.clock, Chance("other"), log, seal=seal)
+    other = JournalBackend(Writer(log, Metrics()), lab.journal, lab.clock, Rng("other"), log, seal=seal)
     await other.open("other")
     running = asyncio.ensure_future(other.run())
     for number in range(count):

@@ -29,7 +29,7 @@ def pool(pool_id: str = "pool-0", **fields: Any) -> PoolSnapshot:
 
 
 def pools(**described: list[PoolSnapshot]) -> Pools:
-    return {NodeId(node): {one.seat: one for one in described[node]} for node in described}
+    return {NodeId(node): {one.replica_key: one for one in described[node]} for node in described}
 
 
 def candidates_for(described: Pools, needs: JobNeeds | None = None, **given: Any) -> list[str]:
@@ -94,7 +94,7 @@ def test_promised_slots_and_memory_count_as_used() -> None:
 def choose(described: Pools, strategy: Strategy, needs: JobNeeds | None = None, **given: Any) -> Candidate:
     wanted = needs or JobNeeds()
     candidates = find_candidates(described, {}, given.get("promised", {}), wanted)
-    return choose_candidate(candidates, wanted, strategy, given.get("last"), given.get("chance", 0))
+    return choose_candidate(candidates, wanted, strategy, given.get("last"), given.get("rng", 0))
 
 
 def test_round_robin_is_even_in_any_registration_order() -> None:
@@ -137,7 +137,7 @@ def test_least_loaded_counts_promised_memory() -> None:
 
 def test_random_choice_uses_given_number() -> None:
     described = pools(a=[pool()], b=[pool()], c=[pool()])
-    picked = [choose(described, Strategy.RANDOM, chance=chance).node_id for chance in range(6)]
+    picked = [choose(described, Strategy.RANDOM, rng=rng).node_id for rng in range(6)]
     assert picked == ["a", "b", "c", "a", "b", "c"]
 
 

@@ -219,7 +219,7 @@ def test_extents_move_off_node_that_stops_lending(lending: Callable[..., CoreHar
     assert "b" not in "".join(holders(core))
 
 
-def test_extents_stay_if_no_node_has_room(lending: Callable[..., CoreHarness]) -> None:
+def test_extents_stay_if_no_node_has_space(lending: Callable[..., CoreHarness]) -> None:
     core = core_with_region(lending, 6, 1, 3, 3)
     core.execute(DrainNode(node_id=NodeId("a")))
     assert settle(core) == []
@@ -389,7 +389,7 @@ def test_load_does_not_spread_to_the_machine_that_it_left(plan: Callable[..., Mo
     assert (usual.target, relieving.target) == ("b", "c")
 
 
-def test_lost_memory_is_copied_to_the_machine_that_it_left_only_if_no_other_has_room() -> None:
+def test_lost_memory_is_copied_to_the_machine_that_it_left_only_if_no_other_has_space() -> None:
     core = core_with_region(lend_on("other", "third", "own", "fourth"), 1, 2, 9, 8, 6, 4)
     beside = {region_of(core).region_id: {NodeId("c")}}
     core.execute(DrainNode(node_id=NodeId("a")))

@@ -23,8 +23,8 @@ from weft.model.ids import Generation, NodeId
 from weft.model.object import ObjectHash, StoredObject
 
 G = Generation(1)
-ROOM = 1_000_000
-KEEPER = StoreNode(zone="z", free_bytes=ROOM, takes=True, gives=True)
+SPACE = 1_000_000
+KEEPER = StoreNode(zone="z", free_bytes=SPACE, takes=True, gives=True)
 
 
 def make_object(holders: str, *, wanted: int = 3, number: int = 0, size_bytes: int = 10) -> StoredObject:
@@ -55,8 +55,8 @@ def without(node_id: str, nodes: Mapping[NodeId, StoreNode]) -> dict[NodeId, Sto
     return {other: node for other, node in nodes.items() if other != node_id}
 
 
-DRAINING = StoreNode(zone="z", free_bytes=ROOM, counts=False, gives=True)
-SUSPECT = StoreNode(zone="z", free_bytes=ROOM)
+DRAINING = StoreNode(zone="z", free_bytes=SPACE, counts=False, gives=True)
+SUSPECT = StoreNode(zone="z", free_bytes=SPACE)
 FULL = StoreNode(zone="z", free_bytes=0, takes=True, gives=True)
 
 
@@ -141,8 +141,8 @@ def test_copy_waits_for_busy_target() -> None:
 
 
 def test_planned_copies_fit_free_space() -> None:
-    room = msgspec.structs.replace(KEEPER, free_bytes=25)
-    nodes = nodes_of("abc", b=room, c=room)
+    space = msgspec.structs.replace(KEEPER, free_bytes=25)
+    nodes = nodes_of("abc", b=space, c=space)
     many = [make_object("a", wanted=3, number=number) for number in range(20)]
     copies = plan(many, nodes, ring_of(nodes), RepairBudget(copies_per_node=100, reads_per_node=100), G).copies
     assert [sum(copy.size_bytes for copy in copies if copy.target == name) for name in "bc"] == [20, 20]
@@ -201,7 +201,7 @@ def clusters(draw: st.DrawFn) -> dict[NodeId, StoreNode]:
     for letter in draw(st.sets(letters, min_size=1)):
         kind = draw(st.sampled_from([KEEPER, KEEPER, KEEPER, DRAINING, SUSPECT]))
         nodes[NodeId(letter)] = msgspec.structs.replace(
-            kind, zone=draw(st.sampled_from("xyz")), free_bytes=draw(st.sampled_from([0, 15, ROOM, ROOM]))
+            kind, zone=draw(st.sampled_from("xyz")), free_bytes=draw(st.sampled_from([0, 15, SPACE, SPACE]))
         )
     return nodes
 

@@ -70,7 +70,7 @@ def test_full_range_takes_only_a_successor() -> None:
     assert (members(core) or [])[-1] == (MEMBERS_MAX + 1, "0")
 
 
-def test_oldest_range_without_an_online_node_makes_room() -> None:
+def test_oldest_range_without_an_online_node_makes_space() -> None:
     core = core_with_nodes("0", "1")
     core.execute_batch(join(1, "0"), *(join(0, str(number)) for number in range(RANGES_MAX)))
     with pytest.raises(InvalidField, match="256 ranges in use"):

@@ -6,22 +6,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weft.ledger.core.region_placement import Room, plan_layout
+from weft.ledger.core.region_placement import Capacity, plan_layout
 from weft.model.ids import Generation, Incarnation, NodeId
 from weft.model.region import Layout, Replica, locate
 from weft.model.stripes import STRIPE_BYTES
 
 
-def rooms(*stripes: int) -> list[Room]:
+def free_space(*stripes: int) -> list[Capacity]:
     return [
-        Room(replica=Replica(node_id=NodeId(f"n{index}"), incarnation=Incarnation(1)), stripes=count)
+        Capacity(replica=Replica(node_id=NodeId(f"n{index}"), incarnation=Incarnation(1)), stripes=count)
         for index, count in enumerate(stripes)
     ]
 
 
-def roomiest(*stripes: int) -> list[Room]:
-    """The lenders with room, the most first."""
-    return sorted((room for room in rooms(*stripes) if room.stripes), key=lambda room: -room.stripes)
+def roomiest(*stripes: int) -> list[Capacity]:
+    """The lenders with space, the most first."""
+    return sorted((space for space in free_space(*stripes) if space.stripes), key=lambda space: -space.stripes)
 
 
 def shape(layout: Layout) -> list[list[int]]:
@@ -41,7 +41,7 @@ def shape(layout: Layout) -> list[list[int]]:
         ((4, 0, 1), 5, [[1, 1], [3]]),
     ],
 )
-def test_bands_use_all_lenders_with_room(lent: tuple[int, ...], stripes: int, bands: list[list[int]]) -> None:
+def test_bands_use_all_lenders_with_space(lent: tuple[int, ...], stripes: int, bands: list[list[int]]) -> None:
     assert shape(plan_layout(roomiest(*lent), stripes, Generation(1))) == bands
 
 
@@ -63,7 +63,7 @@ def test_each_stripe_has_one_place_within_lent_memory(lent: list[int], data: st.
     for extent in layout.extents():
         given_by[extent.primary.node_id] += extent.stripes
     assert sum(given_by.values()) == stripes
-    assert all(given_by[room.replica.node_id] <= room.stripes for room in chosen)
+    assert all(given_by[space.replica.node_id] <= space.stripes for space in chosen)
     assert [extent.index for extent in layout.extents()] == list(range(len(layout.extents())))
 
 

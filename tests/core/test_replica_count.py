@@ -57,7 +57,7 @@ def test_one_machine_keeps_one_replica_and_adds_the_second_on_the_next():
     assert holders(region()) == [["a1"], ["a2"]]
     assert is_at_rest(core.state, region())
 
-    join(core, "b", 2)  # The other node of the first machine has more room.
+    join(core, "b", 2)  # The other node of the first machine has more space.
     (adjust,) = next_commands(core, region())
     core.execute(adjust)
     assert [command.replica.node_id for command in next_commands(core, region())] == ["b", "b"]
@@ -101,7 +101,7 @@ def test_given_number_stays_when_a_machine_joins():
 
 
 @pytest.mark.parametrize("second_stripes", [1, 8])
-def test_room_for_only_one_replica_is_refused_with_the_remedy(second_stripes):
+def test_space_for_only_one_replica_is_refused_with_the_remedy(second_stripes):
     core = pool_of(a="ada")
     join(core, "b", second_stripes)
     with pytest.raises(CapacityExceeded, match="replicas=1 or WEFT_REPLICAS=1"):
@@ -109,7 +109,7 @@ def test_room_for_only_one_replica_is_refused_with_the_remedy(second_stripes):
     assert create(core, 9, replicas=1)().replicas_wanted == 1
 
 
-def test_more_replicas_need_room_on_other_lenders():
+def test_more_replicas_need_space_on_other_lenders():
     core = pool_of(a="ada")
     region = create(core, 4, replicas=1)
     join(core, "b", 3)

@@ -30,7 +30,7 @@ DISCARDED = PAGES - 1
 """The page that its owner replaces while a device has it pinned."""
 FOUND = range(PAGES // 2, PAGES * 3 // 4)
 """The pages whose owner only the directory knows."""
-PATIENCE_S = 300
+TIMEOUT_S = 300
 
 
 def content(seed: object, size_bytes: int = PAGE) -> bytes:
@@ -39,14 +39,14 @@ def content(seed: object, size_bytes: int = PAGE) -> bytes:
 
 def until[T](what: str, attempt: Callable[[], T]) -> T:
     """Repeat an attempt until its result is true. What the other machine has not started yet counts as false."""
-    ends_s = time.monotonic() + PATIENCE_S
+    ends_s = time.monotonic() + TIMEOUT_S
     while time.monotonic() < ends_s:
         try:
             if result := attempt():
                 return result
         except weft.errors.ClusterNotFound, weft.errors.EndpointNotFound, weft.errors.CapacityExceeded:
             time.sleep(1)
-    raise TimeoutError(f"{what} did not happen in {PATIENCE_S} s; {report_rdma()}")
+    raise TimeoutError(f"{what} did not happen in {TIMEOUT_S} s; {report_rdma()}")
 
 
 def messages(member: weft.Member) -> Iterator[weft.Notification]:
@@ -61,7 +61,7 @@ def own() -> None:
     os.environ["WEFT_ENCRYPTION"] = "off"  # An encrypted cluster does not choose RDMA by itself.
     start("weft.coordinator --host 10.77.0.1")
     lender = start(LENDER)
-    with weft.Client(timeout=PATIENCE_S) as client:
+    with weft.Client(timeout=TIMEOUT_S) as client:
         until("the lender's start", lambda: time.sleep(1) or client.list_endpoints().endpoints)
         for node_id in (0, 1):
             client.register_node(
@@ -71,7 +71,7 @@ def own() -> None:
     pages.write(b"".join(content(page) for page in range(PAGES)))
     with (
         weft.start_pager(pages, len(pages), 1, 2, URL, sharing="first-touch"),
-        weft.connect(timeout=PATIENCE_S).join("owner") as member,
+        weft.connect(timeout=TIMEOUT_S).join("owner") as member,
         member.endpoint.register(bytearray(BLOCK)) as buffer,
     ):
         peer = until("the reader's start", lambda: member.accept(timeout=1))
@@ -82,13 +82,13 @@ def own() -> None:
                 pages[DISCARDED * PAGE :] = content("new")
             elif message.name == b"restart":
                 start(f"{LENDER} --replace")
-                assert lender.wait(PATIENCE_S) == 0
+                assert lender.wait(TIMEOUT_S) == 0
             elif message.name == b"remove":
                 # The command ends only when all programs have closed the device.
                 removal = subprocess.Popen(["ip", "link", "delete", "adapter"])
                 until("the removal", lambda: time.sleep(0.1) or not Path("/sys/class/net/adapter").exists())
             elif message.name == b"end":
-                assert removal.wait(PATIENCE_S) == 0
+                assert removal.wait(TIMEOUT_S) == 0
                 print("every program has closed the removed device")
             peer.notify(b"done").wait()
             if message.name == b"end":
@@ -142,7 +142,7 @@ def remove_under_load(steps: Sequence[Callable[[], None]], remove: Callable[[], 
             is_running = False
         for one in loads:
             one.result()
-    with weft.Client(timeout=PATIENCE_S) as client:
+    with weft.Client(timeout=TIMEOUT_S) as client:
         records = partial(map, client.get_endpoint, ("one", "owner", "1"))
         until("new records", lambda: time.sleep(1) or {record.transport_type for record in records()} == {"tcp"})
     print(f"machine 1 lost its device under load: {sum(counts.values())} rounds, all right")
@@ -155,7 +155,7 @@ def is_first_off() -> bool:
 
 
 def use() -> None:
-    cluster = weft.connect(timeout=PATIENCE_S)
+    cluster = weft.connect(timeout=TIMEOUT_S)
     member = until("the cluster's start", lambda: cluster.join("reader"))
     peer, inbox = until("the owner's start", lambda: member.peer("owner")), messages(member)
     advert = weft.Advert(next(inbox).content)

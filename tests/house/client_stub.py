@@ -25,14 +25,14 @@ from typing import Any, Literal
 def client_stub() -> str:
     modules = set()
 
-    def spell(kind: Any, *, is_given: bool) -> str:
+    def format_type(kind: Any, *, is_given: bool) -> str:
         """A type as source text. What a caller gives may be plain: a dict for a structure, any sequence for a list."""
         origin, parts = typing.get_origin(kind), typing.get_args(kind)
         if origin is Annotated or isinstance(kind, typing.NewType):
-            return spell(parts[0] if parts else kind.__supertype__, is_given=is_given)
+            return format_type(parts[0] if parts else kind.__supertype__, is_given=is_given)
         if origin is Literal:
             return f"Literal[{', '.join(map(repr, parts))}]"
-        inner = [spell(part, is_given=is_given) for part in parts if part not in (..., msgspec.UnsetType)]
+        inner = [format_type(part, is_given=is_given) for part in parts if part not in (..., msgspec.UnsetType)]
         if origin in (typing.Union, types.UnionType):
             return " | ".join(dict.fromkeys(inner))
         if origin in (dict, Mapping):
@@ -55,8 +55,8 @@ def client_stub() -> str:
             if parameter.kind is inspect.Parameter.KEYWORD_ONLY and "*" not in written:
                 written.append("*")
             default = "" if parameter.default is inspect.Parameter.empty else " = ..."
-            written.append(f"{parameter.name}: {spell(parameter.annotation, is_given=True)}{default}")
-        reply = spell(signature.return_annotation, is_given=False)
+            written.append(f"{parameter.name}: {format_type(parameter.annotation, is_given=True)}{default}")
+        reply = format_type(signature.return_annotation, is_given=False)
         methods.append((f"def {route.operation}({', '.join(written)}) -> {reply}:", route))
     aliases = [f"    {alias} = {operation}" for alias, operation in ALIASES.items()]
     described = [f'    {line}\n        """{route.summary} ({route.method} {route.path})"""' for line, route in methods]

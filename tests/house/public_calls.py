@@ -12,7 +12,6 @@ from typing import Any
 
 REFERENCE = (Path(__file__).parents[2] / "docs" / "reference" / "python.md").read_text()
 _DIRECTIVE = re.compile(r"^\.\. auto(?:class|function):: (\S+)\n((?:   .*\n)*)", re.MULTILINE)
-_OLD_SPELLING = re.compile(r"(\w*timeout|patience|lasts)_m?s")
 
 
 @dataclass(frozen=True)
@@ -29,7 +28,7 @@ def _parameters(thing: Any) -> list[str]:
         names = inspect.signature(thing).parameters
     except ValueError:  # A native class without a constructor.
         return []
-    return [name for name in names if name != "self" and not _OLD_SPELLING.fullmatch(name)]
+    return [name for name in names if name != "self"]
 
 
 def _members(kind: type, *, inherited: bool) -> Iterator[tuple[str, str, list[str]]]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft.model.endpoint import parse_gid, spell_gid
+from weft.model.endpoint import format_gid, parse_gid
 from weft.model.errors import InvalidField
 
 SEED_GID = bytes.fromhex("fe800000000000000a0027fffe000000")
@@ -19,7 +19,7 @@ SEED_GID = bytes.fromhex("fe800000000000000a0027fffe000000")
 )
 def test_gid_is_parsed_from_every_notation(text: str) -> None:
     assert parse_gid(text) == SEED_GID
-    assert spell_gid(SEED_GID) == "fe80::a00:27ff:fe00:0"
+    assert format_gid(SEED_GID) == "fe80::a00:27ff:fe00:0"
 
 
 @pytest.mark.parametrize("text", ["", "fe80", "1.2.3.4", "fe80::1%eth0", "g" * 32, "0x" + "0" * 31, "0" * 33])

@@ -5,27 +5,27 @@ import pytest
 from weft.model.errors import InvalidField
 from weft.model.ids import (
     NodeId,
+    format_incarnation,
+    format_node_id,
     mint_attachment_id,
     parse_attachment_id,
     parse_incarnation,
     parse_node_id,
     parse_region_name,
     parse_request_id,
-    spell_incarnation,
-    spell_node_id,
 )
 
 
 @pytest.mark.parametrize(
-    ("given", "spelled"),
+    ("given", "formatted"),
     [(0, 0), (7, 7), ("7", 7), ("07", "07"), ("a.b-c_d", "a.b-c_d"), ("-1", "-1"), (2**63 - 1, 2**63 - 1)],
 )
-def test_integer_node_id_is_written_as_integer(given: int | str, spelled: int | str) -> None:
-    assert spell_node_id(parse_node_id(given)) == spelled
+def test_integer_node_id_is_written_as_integer(given: int | str, formatted: int | str) -> None:
+    assert format_node_id(parse_node_id(given)) == formatted
 
 
 def test_too_large_integer_id_stays_text() -> None:
-    assert spell_node_id(NodeId("9" * 19)) == "9" * 19
+    assert format_node_id(NodeId("9" * 19)) == "9" * 19
 
 
 @pytest.mark.parametrize("given", [-1, 2**63, "", "a b", "a/b", "ü", "a" * 257, "a\n", "../x\0"])
@@ -52,7 +52,7 @@ def test_invalid_incarnation_is_refused(given: str) -> None:
 
 
 def test_incarnation_survives_encoding() -> None:
-    assert spell_incarnation(parse_incarnation("00000000000000a1")) == "00000000000000a1"
+    assert format_incarnation(parse_incarnation("00000000000000a1")) == "00000000000000a1"
 
 
 @pytest.mark.parametrize("given", ["", "a" * 129, "a b", "a~b", "ä"])

@@ -256,7 +256,7 @@ def unfinished(size_bytes: int) -> bytes:
 @pytest.mark.parametrize(
     "stall", [unfinished(600_000), b"GET /much HTTP/1.1\r\nhost: x\r\n\r\n"], ids=["body", "answer"]
 )
-async def test_stalled_client_makes_room_for_another(connect: Connect, monkeypatch: pytest.MonkeyPatch, stall) -> None:
+async def test_stalled_client_makes_space_for_another(connect: Connect, monkeypatch: pytest.MonkeyPatch, stall) -> None:
     held = asyncio.Event()
     note = held_bytes.HeldBytes.set
 

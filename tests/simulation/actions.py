@@ -51,7 +51,7 @@ class Harmable(Protocol):
     def kill(self, *, silently: bool = False) -> None:
         """End it like SIGKILL, or with `silently` like a power cut."""
 
-    def harm(self, chance: random.Random) -> None:
+    def harm(self, rng: random.Random) -> None:
         """Make it slow, or faulty in its own way."""
 
     def mend(self) -> None:
@@ -63,9 +63,9 @@ class Actions:
 
     MORE_WEIGHTS: ClassVar[dict[str, float]] = {}
 
-    def __init__(self, cluster: Cluster, chance: random.Random, *, uses_regions: bool = False) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random, *, uses_regions: bool = False) -> None:
         self.cluster = cluster
-        self.chance = chance
+        self.rng = rng
         self.contents = Contents()
         self.borrowers = [Borrower(cluster, f"p{order}", self.contents) for order in range(3)]
         self.operator = Borrower(cluster, "operator", self.contents)
@@ -79,7 +79,7 @@ class Actions:
     def act(self) -> None:
         """Perform one random action, and the delayed ones that are due."""
         self._run_due()
-        drawn = self.chance.random() * self._total
+        drawn = self.rng.random() * self._total
         for weight, action in self._table:
             drawn -= weight
             if drawn < 0:
@@ -155,14 +155,14 @@ class Actions:
         """Start an agent that is down."""
         down = [machine for machine in self._machines() if machine.process is None]
         if down:
-            self.chance.choice(down).start()
+            self.rng.choice(down).start()
 
     def kill_agent(self) -> None:
         """Kill an agent with SIGKILL."""
         if (machine := self._running()) is not None:
             machine.kill()
-            if self.chance.random() < 0.5:
-                self._later(self.chance.uniform(0.0, 3.0), lambda: self._ensure_started(machine))
+            if self.rng.random() < 0.5:
+                self._later(self.rng.uniform(0.0, 3.0), lambda: self._ensure_started(machine))
 
     def power_off_agent(self) -> None:
         """Cut a machine's power, so that peers do not see its connections end."""
@@ -171,7 +171,7 @@ class Actions:
 
     def power_off_some(self) -> None:
         """Cut the power of several machines at once."""
-        for _ in range(self.chance.randint(2, 6)):
+        for _ in range(self.rng.randint(2, 6)):
             self.power_off_agent()
 
     def stop_agent(self) -> None:
@@ -215,14 +215,14 @@ class Actions:
         """Kill, power off, pause, slow down or break machines of an availability layer."""
         if self.cluster.places is None:
             return
-        how = self.chance.choice(["kill", "power", "pause", "harm", "harm"])
-        for machine in self.cluster.places.draw(self.chance):
+        how = self.rng.choice(["kill", "power", "pause", "harm", "harm"])
+        for machine in self.cluster.places.draw(self.rng):
             self._harm(machine, how)
 
     def harm_journal(self) -> None:
         """Do the same to the journal's machine."""
         if self.cluster.server is not None:
-            self._harm(self.cluster.server, self.chance.choice(["kill", "power", "pause", "harm"]))
+            self._harm(self.cluster.server, self.rng.choice(["kill", "power", "pause", "harm"]))
 
     def cut_coordinator(self) -> None:
         """Cut a coordinator off from the journal or a layer, in one direction or both."""
@@ -231,32 +231,32 @@ class Actions:
             far += [machine.name for machine in self.cluster.places.machines]
         if not far:
             return
-        source, target = self._host().place, self.chance.choice(far)
-        if self.chance.random() < 0.5:
+        source, target = self._host().place, self.rng.choice(far)
+        if self.rng.random() < 0.5:
             source, target = target, source
-        self.cluster.network.cut(source, target, both=self.chance.random() < 0.5)
+        self.cluster.network.cut(source, target, both=self.rng.random() < 0.5)
         self._later(self._outage_s(), lambda: self.cluster.network.heal(source, target))
 
     def cut_link(self) -> None:
         """Cut a machine off from the coordinator or another machine, in one direction or both."""
         names = [machine.name for machine in self._machines()]
-        source = self.chance.choice(names)
-        target = PLACE if self.chance.random() < 0.7 else self.chance.choice(names)
-        if self.chance.random() < 0.5:
+        source = self.rng.choice(names)
+        target = PLACE if self.rng.random() < 0.7 else self.rng.choice(names)
+        if self.rng.random() < 0.5:
             source, target = target, source
-        self.cluster.network.cut(source, target, both=self.chance.random() < 0.5)
+        self.cluster.network.cut(source, target, both=self.rng.random() < 0.5)
 
     def cut_group(self) -> None:
         """Cut many machines off from the coordinator at once."""
         for machine in self._machines():
-            if self.chance.random() < 0.6:
+            if self.rng.random() < 0.6:
                 self.cluster.network.cut(machine.name, PLACE)
         self._later(self._while_s(), self.cluster.network.heal_all)
 
     def heal_link(self) -> None:
         """Repair one link."""
         if cuts := self.cluster.network.cuts:
-            self.cluster.network.heal(*self.chance.choice(cuts))
+            self.cluster.network.heal(*self.rng.choice(cuts))
 
     def heal_all(self) -> None:
         """Repair every link."""
@@ -264,8 +264,8 @@ class Actions:
 
     def change_weather(self) -> None:
         """Make the network calm, slow, lossy, or repeat messages."""
-        draw = self.chance.random
-        self.cluster.network.weather = self.chance.choice(
+        draw = self.rng.random
+        self.cluster.network.weather = self.rng.choice(
             [
                 CALM,
                 Weather(slow=draw() * 0.3, slow_s_max=draw() * 2.0),
@@ -276,30 +276,30 @@ class Actions:
 
     def jump_clock(self) -> None:
         """Change a machine's wall clock."""
-        machine, drawn = self.chance.choice(self._machines()), self.chance.random()
+        machine, drawn = self.rng.choice(self._machines()), self.rng.random()
         clock = self._host().clock if drawn < 0.4 else machine.clock
         if drawn > 0.9:
-            clock = self.chance.choice(self.cluster.programs).clock
-        clock.jump(self.chance.choice([-3_600_000, -30_000, -500, 500, 30_000, 3_600_000]))
+            clock = self.rng.choice(self.cluster.programs).clock
+        clock.jump(self.rng.choice([-3_600_000, -30_000, -500, 500, 30_000, 3_600_000]))
 
     def start_with_wrong_clock(self) -> None:
         """Restart a coordinator while its clock is wrong, as after a boot before NTP, and correct the clock later."""
         host = self._host()
         host.kill()
-        host.clock.jump(self.chance.choice([-86_400_000, -3_600_000, 3_600_000, 86_400_000]))
+        host.clock.jump(self.rng.choice([-86_400_000, -3_600_000, 3_600_000, 86_400_000]))
         host.start()
         self._later(self._while_s(), host.clock.set_right)
 
     def slow_disk(self) -> None:
         """Make syncs slower, up to longer than a request may take."""
         host = self._host()
-        host.disk.sync_s = self.chance.choice([0.05, 0.5, 2.0, 8.0])
+        host.disk.sync_s = self.rng.choice([0.05, 0.5, 2.0, 8.0])
         self._later(self._while_s(), partial(self._mend_disk, host))
 
     def fail_disk(self) -> None:
         """Make some appends fail with an unknown outcome."""
         host = self._host()
-        host.disk.refuses.chance = self.chance.choice([0.2, 0.5, 1.0])
+        host.disk.refuses.rng = self.rng.choice([0.2, 0.5, 1.0])
         self._later(self._while_s(), partial(self._mend_disk, host))
 
     def fail_memory(self) -> None:
@@ -307,18 +307,18 @@ class Actions:
         machine = self._running()
         if machine is None or machine.memory is None:
             return
-        fault: Fault = self.chance.choice([machine.memory.full, machine.memory.fence_fails, machine.memory.stalls])
-        fault.chance = self.chance.choice([0.3, 1.0])
+        fault: Fault = self.rng.choice([machine.memory.full, machine.memory.fence_fails, machine.memory.stalls])
+        fault.rng = self.rng.choice([0.3, 1.0])
         self._later(self._while_s(), fault.mend)
 
     def plan_region(self) -> None:
         """A program creates a region."""
-        stripes = self.chance.choice([1, 2, 7, 40, 300])
-        lenders = self.chance.choice([None, 1, 3, 10])
-        size_bytes = stripes * STRIPE_BYTES - self.chance.choice([0, 1, 4096])
+        stripes = self.rng.choice([1, 2, 7, 40, 300])
+        lenders = self.rng.choice([None, 1, 3, 10])
+        size_bytes = stripes * STRIPE_BYTES - self.rng.choice([0, 1, 4096])
         if (borrower := self._borrower()) is not None:
             name = self._region()
-            replicas = self.chance.choice([1, 2, 2, 3])
+            replicas = self.rng.choice([1, 2, 2, 3])
             temporary = name == _TEMPORARY
             planned = questions.plan_region(name, size_bytes, lenders, replicas=replicas, temporary=temporary)
             borrower.ask(f"plan {name}", planned)
@@ -329,47 +329,47 @@ class Actions:
         if borrower is None:
             return
         usable = [region for region in state.regions.values() if region.state in USABLE_STATES] if state else []
-        if usable and self.chance.random() < 0.8:
-            region = self.chance.choice(usable)
-            mode = self.chance.choice(["read", "private"]) if region.sealed else "exclusive"
-            borrower.attach(region.name, mode, takeover=self.chance.random() < 0.7)
+        if usable and self.rng.random() < 0.8:
+            region = self.rng.choice(usable)
+            mode = self.rng.choice(["read", "private"]) if region.sealed else "exclusive"
+            borrower.attach(region.name, mode, takeover=self.rng.random() < 0.7)
         else:
-            mode = self.chance.choice(["exclusive", "read", "private", "shared"])
-            borrower.attach(self._region(), mode, takeover=self.chance.random() < 0.4)
+            mode = self.rng.choice(["exclusive", "read", "private", "shared"])
+            borrower.attach(self._region(), mode, takeover=self.rng.random() < 0.4)
 
     def touch(self) -> None:
         """A program uses a grant, possibly an old one."""
         holders = [borrower for borrower in self.borrowers if borrower.holds and not borrower.is_busy]
         if holders:
-            borrower = self.chance.choice(holders)
-            borrower.touch(self.chance.choice(borrower.holds))
+            borrower = self.rng.choice(holders)
+            borrower.touch(self.rng.choice(borrower.holds))
 
     def use_region(self) -> None:
         """Programs read and write regions."""
         for borrower in self.borrowers:
-            for hold in self.chance.sample(borrower.holds, min(2, len(borrower.holds))):
+            for hold in self.rng.sample(borrower.holds, min(2, len(borrower.holds))):
                 borrower.use(hold)
 
     def renew(self) -> None:
         """A program renews its lease."""
         holders = [borrower for borrower in self.borrowers if borrower.holds and not borrower.is_busy]
         if holders:
-            borrower = self.chance.choice(holders)
-            borrower.renew(self.chance.choice(borrower.holds))
+            borrower = self.rng.choice(holders)
+            borrower.renew(self.rng.choice(borrower.holds))
 
     def detach(self) -> None:
         """A program detaches a region."""
         holders = [borrower for borrower in self.borrowers if borrower.holds and not borrower.is_busy]
         if holders:
-            borrower = self.chance.choice(holders)
-            borrower.detach(self.chance.choice(borrower.holds))
+            borrower = self.rng.choice(holders)
+            borrower.detach(self.rng.choice(borrower.holds))
 
     def abandon(self) -> None:
         """A program that uses a region is killed."""
         holders = [borrower for borrower in self.borrowers if borrower.holds]
         if holders:
-            borrower = self.chance.choice(holders)
-            borrower.abandon(self.chance.choice(borrower.holds))
+            borrower = self.rng.choice(holders)
+            borrower.abandon(self.rng.choice(borrower.holds))
 
     def seal(self) -> None:
         """A program seals a region."""
@@ -380,25 +380,25 @@ class Actions:
     def delete_region(self) -> None:
         """A program deletes a region."""
         if (borrower := self._borrower()) is not None:
-            name, force = self._region(), self.chance.random() < 0.5
+            name, force = self._region(), self.rng.random() < 0.5
             borrower.ask(f"delete {name}", questions.delete_region(name, force=force))
 
     def put_object(self) -> None:
         """A program stores an object."""
         if (borrower := self._borrower()) is not None:
-            borrower.put(self.chance.choice([0, 4096, 1 << 20, 5 << 20]), self.chance.choice([1, 2, 3, 3]))
+            borrower.put(self.rng.choice([0, 4096, 1 << 20, 5 << 20]), self.rng.choice([1, 2, 3, 3]))
 
     def spoil_copy(self) -> None:
         """Silently damages a copy on some disk, but never one of the last two good ones, so that it can be repaired."""
-        machine = self.chance.choice(self._machines())
+        machine = self.rng.choice(self._machines())
         names = [one for one in machine.shelf.sizes if self._good_copies(one) > 2]
         if names:
-            machine.shelf.bad.add(self.chance.choice(names))
+            machine.shelf.bad.add(self.rng.choice(names))
 
     def wipe_shelf(self) -> None:
         """Empty the disk of a machine that is down, if others have everything that was on it."""
         down = [machine for machine in self._machines() if machine.process is None]
-        machine = self.chance.choice(down) if down else None
+        machine = self.rng.choice(down) if down else None
         if machine is not None and all(self._good_copies(one) > 2 for one in machine.shelf.sizes):
             machine.shelf.sizes.clear()
             machine.shelf.bad.clear()
@@ -406,13 +406,13 @@ class Actions:
     def remove_node(self) -> None:
         """An operator removes a node; if it runs, it comes back."""
         if (borrower := self._borrower()) is not None:
-            name = self.chance.choice(self._machines()).name
+            name = self.rng.choice(self._machines()).name
             borrower.ask(f"remove {name}", questions.leave(name))
 
     def drain_node(self) -> None:
         """An operator drains a node."""
         if not self.operator.is_busy:
-            name = self.chance.choice(self._machines()).name
+            name = self.rng.choice(self._machines()).name
             self.operator.ask(f"drain {name}", question("drain_node", node_id=name))
 
     def resume_node(self) -> None:
@@ -420,63 +420,63 @@ class Actions:
         state = self.cluster.host.state
         drained = [node.node_id for node in state.nodes.values() if node.drained] if state is not None else []
         if drained and not self.operator.is_busy:
-            name = self.chance.choice(drained)
+            name = self.rng.choice(drained)
             self.operator.ask(f"resume {name}", question("resume_node", node_id=name))
 
     def destroy_cluster(self) -> None:
         """Destroy the cluster during its work, and found it again after a while."""
         self.operator.ask("destroy", question("destroy_cluster"))
-        self._later(self.chance.uniform(0.0, 20.0), lambda: self.operator.ask("found", questions.found("weft")))
+        self._later(self.rng.uniform(0.0, 20.0), lambda: self.operator.ask("found", questions.found("weft")))
 
     def start_engine(self) -> None:
         """Start an engine on a machine, possibly at a new address."""
-        rack = self.chance.choice(self._machines()).rack
+        rack = self.rng.choice(self._machines()).rack
         if rack is not None:
-            models = tuple(model for model in MODELS if self.chance.random() < 0.6)
-            rack.start(self.chance.choice(POOL_IDS), self.chance.randint(1, SLOTS_MAX), models)
+            models = tuple(model for model in MODELS if self.rng.random() < 0.6)
+            rack.start(self.rng.choice(POOL_IDS), self.rng.randint(1, SLOTS_MAX), models)
 
     def end_engine(self) -> None:
         """Crash an engine, which leaves its file behind, or stop it and remove the file."""
-        rack = self.chance.choice(self._machines()).rack
+        rack = self.rng.choice(self._machines()).rack
         if rack is not None and rack.engines:
-            end = rack.crash if self.chance.random() < 0.5 else rack.retire
-            end(self.chance.choice(sorted(rack.engines)))
+            end = rack.crash if self.rng.random() < 0.5 else rack.retire
+            end(self.rng.choice(sorted(rack.engines)))
 
     def run_jobs(self) -> None:
         """Start jobs, often several at once, so that they compete for the same slots."""
-        tenant, draw = self.chance.choice(self.tenants), self.chance.random
+        tenant, draw = self.rng.choice(self.tenants), self.rng.random
         if tenant.under_way >= _JOBS_MAX:
             return
-        for _ in range(self.chance.choice([1, 1, 3, 8])):
-            needs: dict[str, object] = {"strategy": self.chance.choice(["round-robin", "least-loaded", "random"])}
+        for _ in range(self.rng.choice([1, 1, 3, 8])):
+            needs: dict[str, object] = {"strategy": self.rng.choice(["round-robin", "least-loaded", "random"])}
             if draw() < 0.3:
-                needs["model"] = self.chance.choice(MODELS)
+                needs["model"] = self.rng.choice(MODELS)
             if draw() < 0.4:
-                needs["session"] = f"s{self.chance.randrange(8)}"
+                needs["session"] = f"s{self.rng.randrange(8)}"
             if draw() < 0.1:
-                needs["placement"] = {"node_id": self.chance.choice(self._machines()).name}
+                needs["placement"] = {"node_id": self.rng.choice(self._machines()).name}
             if tenant is self.tenants[0]:
                 needs |= {"wait_ms": _SLOT_WAIT_MS, "priority": "batch" if "session" in needs else "interactive"}
-            tenant.run(self.chance.expovariate(1 / _HOLD_S_MEAN), **needs)
+            tenant.run(self.rng.expovariate(1 / _HOLD_S_MEAN), **needs)
 
     def schedule(self) -> None:
         """A node reports its load, and a client asks where a workload or a key belongs."""
         if (borrower := self._borrower()) is None:
             return
-        chance = self.chance
-        name = chance.choice(self._machines()).name
+        rng = self.rng
+        name = rng.choice(self._machines()).name
         borrower.ask(
             f"stats of {name}",
-            question("take_node_stats", node_id=name, cpu_free=chance.random(), ram_free_mb=chance.randrange(65_536)),
+            question("take_node_stats", node_id=name, cpu_free=rng.random(), ram_free_mb=rng.randrange(65_536)),
         )
-        borrower.ask("schedule", question("schedule", cpu_req=0.2, explain=chance.random() < 0.5))
-        borrower.ask("place", question("place_key", hash=f"key{chance.randrange(1_000)}", rf=chance.randint(1, 4)))
-        if chance.random() < 0.2:
-            borrower.ask("configure", question("configure_scheduler", w_cpu=chance.choice([0.5, 1.0, 2.0])))
+        borrower.ask("schedule", question("schedule", cpu_req=0.2, explain=rng.random() < 0.5))
+        borrower.ask("place", question("place_key", hash=f"key{rng.randrange(1_000)}", rf=rng.randint(1, 4)))
+        if rng.random() < 0.2:
+            borrower.ask("configure", question("configure_scheduler", w_cpu=rng.choice([0.5, 1.0, 2.0])))
 
     def end_watcher(self) -> None:
         """Kill a program that follows the log, and restart it at the same position."""
-        watcher = self.chance.choice(self.watchers)
+        watcher = self.rng.choice(self.watchers)
         watcher.kill()
         watcher.start()
 
@@ -485,7 +485,7 @@ class Actions:
         if (borrower := self._borrower()) is not None:
             looks: list[Callable[[], Flow[Any]]]
             looks = [questions.cluster, questions.regions, questions.endpoints, questions.health]
-            borrower.ask("look", self.chance.choice(looks)())
+            borrower.ask("look", self.rng.choice(looks)())
 
     def _good_copies(self, object_hash: ObjectHash) -> int:
         return sum(machine.shelf.is_good(object_hash) for machine in self._machines())
@@ -495,31 +495,31 @@ class Actions:
 
     def _running(self) -> SimulatedMachine | None:
         running = [machine for machine in self._machines() if machine.is_running]
-        return self.chance.choice(running) if running else None
+        return self.rng.choice(running) if running else None
 
     def _borrower(self) -> Borrower | None:
         free = [borrower for borrower in self.borrowers if not borrower.is_busy]
-        return self.chance.choice(free) if free else None
+        return self.rng.choice(free) if free else None
 
     def _region(self) -> str:
-        return f"r{self.chance.randrange(_REGIONS_MAX)}"
+        return f"r{self.rng.randrange(_REGIONS_MAX)}"
 
     def _while_s(self) -> float:
         """How long a fault lasts: mostly short, sometimes longer than every deadline."""
-        return self.chance.uniform(5.0, _LONG_S) if self.chance.random() < 0.15 else self.chance.uniform(0.0, 2.0)
+        return self.rng.uniform(5.0, _LONG_S) if self.rng.random() < 0.15 else self.rng.uniform(0.0, 2.0)
 
     def _outage_s(self) -> float:
         """How long a machine with the log is down: often long enough for health checks to notice."""
-        return self.chance.uniform(4.0, _LONG_S) if self.chance.random() < 0.4 else self.chance.uniform(0.0, 5.0)
+        return self.rng.uniform(4.0, _LONG_S) if self.rng.random() < 0.4 else self.rng.uniform(0.0, 5.0)
 
     def _host(self) -> Host:
         """The coordinator for an action: if there are two, mostly the writer."""
         hosts = self.cluster.hosts
-        return self.cluster.host if len(hosts) == 1 or self.chance.random() < 0.7 else self.chance.choice(hosts)
+        return self.cluster.host if len(hosts) == 1 or self.rng.random() < 0.7 else self.rng.choice(hosts)
 
     def _harm(self, machine: "Harmable", how: str) -> None:
         if how == "harm":
-            machine.harm(self.chance)
+            machine.harm(self.rng)
             self._later(self._outage_s(), machine.mend)
         elif machine.process is None:
             return

@@ -136,7 +136,7 @@ class AdministeredMachine(SimulatedMachine):
                 http=self.http(process, lambda ring=keyring: ring.find().current),
                 listen=self._listener(process),
                 clock=self.clock,
-                chance=process.chance,
+                rng=process.rng,
                 status_log=StatusLog(announce=self._note, remark=self._note, failure=self._fail),
             )
             try:
@@ -154,7 +154,7 @@ class AdministeredMachine(SimulatedMachine):
 
     async def _supervise_coordinator(self, supervisor: Process) -> None:
         while True:
-            process = Process(self._loop, self.name, seed=str(supervisor.chance.random()), clock=self.clock)
+            process = Process(self._loop, self.name, seed=str(supervisor.rng.random()), clock=self.clock)
             try:
                 await process.spawn(self._coordinate(process))
             except WeftError as error:

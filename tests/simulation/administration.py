@@ -111,7 +111,7 @@ class Administration:
 
     def __init__(self, seed: int, folder: Path, out: TextIO | None = None) -> None:
         self.seed, self.step, self.counts = seed, 0, Counter[str]()
-        self.loop, self.chance, self._folder = SimulatedLoop(seed), random.Random(f"administrator {seed}"), folder
+        self.loop, self.rng, self._folder = SimulatedLoop(seed), random.Random(f"administrator {seed}"), folder
         self.trace = Trace(self.loop, out=out)
         self.network = Network(self.loop, random.Random(f"network {seed}"), self.trace.note)
         self.server = JournalServer(self.loop, self.network, self.trace.note, seed=str(seed))
@@ -122,7 +122,7 @@ class Administration:
         self._removed: dict[str, _Removal] = {}
         self._names_of = dict[str, set[str]]()
         self._journal_backup: tuple[list[Any], dict[str, _Removal]] | None = None
-        first = self.chance.randbytes(32).hex()
+        first = self.rng.randbytes(32).hex()
         for order in range(5):
             machine = self._add()
             config.keep_secret(machine.directory, first)
@@ -152,7 +152,7 @@ class Administration:
                 machine.up()
             self.loop.run_for(3)
             for self.step in range(1, steps + 1):
-                (action,) = self.chance.choices(list(actions), list(actions.values()))
+                (action,) = self.rng.choices(list(actions), list(actions.values()))
                 self.trace.note(f"ADMIN {action.__name__}")
                 self._observe()
                 try:
@@ -162,7 +162,7 @@ class Administration:
                     self.counts[f"{action.__name__} failed"] += 1
                 else:
                     self.counts[action.__name__] += 1
-                self.loop.run_for(self.chance.choice([0.0, 0.2, 1.5, 1.5, 4.0]))
+                self.loop.run_for(self.rng.choice([0.0, 0.2, 1.5, 1.5, 4.0]))
             self._observe()
         finally:
             for machine in self.machines:
@@ -174,8 +174,8 @@ class Administration:
 
     def remove(self) -> None:
         """`weft node remove`, mostly by a machine's current name."""
-        machine = self.chance.choice(self.machines[len(self._urls) == 1 :])
-        name = machine.node_name if self.chance.random() < 0.8 else self.chance.choice(machine.names)
+        machine = self.rng.choice(self.machines[len(self._urls) == 1 :])
+        name = machine.node_name if self.rng.random() < 0.8 else self.rng.choice(machine.names)
         with self._client(self._console()) as (client, _):
             client.remove_node(node_id=name, ban=True)
         writer = self._writer()
@@ -194,7 +194,7 @@ class Administration:
 
     def readmit(self) -> None:
         """`weft up --join` with the current secret, `weft node resume`, or `weft secret set`."""
-        machine, console, how = self.chance.choice(self.machines), self._console(), self.chance.random()
+        machine, console, how = self.rng.choice(self.machines), self._console(), self.rng.random()
         if how < 0.8 and console.keyring.phase is Phase.RETIRE:
             config.adopt_secret({}, machine.directory, console.keyring.current)
             self._given(machine)
@@ -204,7 +204,7 @@ class Administration:
         with self._client(console) as (client, _):
             if how >= 0.8:
                 # A name stands for all keys that it has had.
-                name = self.chance.choice(machine.names)
+                name = self.rng.choice(machine.names)
                 self._removed = {key: one for key, one in self._removed.items() if name not in self._names_of[key]}
                 client.resume_node(node_id=name)
                 return
@@ -217,13 +217,13 @@ class Administration:
     def rename(self) -> None:
         with self._stopped() as machine:
             fresh = f"{machine.name}-{self.step}"
-            machine.node_name = fresh if self.chance.random() < 0.8 else self.chance.choice(machine.names)
+            machine.node_name = fresh if self.rng.random() < 0.8 else self.rng.choice(machine.names)
             machine.names.append(machine.node_name)
 
     def clone(self) -> None:
         """A new host from a copy of another one's disk."""
         if len(self.machines) < _MACHINES_MAX:
-            original = self.chance.choice(self.machines)
+            original = self.rng.choice(self.machines)
             copy = self._add()
             shutil.copytree(original.directory, copy.directory)
             copy.runs_coordinator = original.runs_coordinator
@@ -264,28 +264,28 @@ class Administration:
 
     def rotate(self) -> None:
         """`weft secret rotate`, with --yes or --to. Faults may strike meanwhile, and the command may be killed."""
-        if self.chance.random() < 0.6:
+        if self.rng.random() < 0.6:
             self._prepare_rotation()
-        chance, console, is_forced = self.chance, self._console(), self.chance.random() < 0.25
-        share = chance.choice([0.0, 0.0, 0.6, 0.9, 0.9])
+        rng, console, is_forced = self.rng, self._console(), self.rng.random() < 0.25
+        share = rng.choice([0.0, 0.0, 0.6, 0.9, 0.9])
         named = {
-            fingerprint(one.key) if chance.random() < 0.25 else one.node_name: one
+            fingerprint(one.key) if rng.random() < 0.25 else one.node_name: one
             for one in self.machines
-            if chance.random() < (share / 8 if one.key in self._removed or one.name > "m4" else share)
+            if rng.random() < (share / 8 if one.key in self._removed or one.name > "m4" else share)
         }
         self.trace.note(f"ADMIN on {console.name}: --to {','.join(named)} force={is_forced}")
         keys = {name: [one for one in self.machines if fingerprint(one.key) == name] or [named[name]] for name in named}
-        with self._client(console, chance.choice([math.inf] * 4 + [chance.uniform(0, 6)])) as (client, clock):
+        with self._client(console, rng.choice([math.inf] * 4 + [rng.uniform(0, 6)])) as (client, clock):
             status, keyring = settled_status(client, clock), console.keyring
-            random_bytes = chance.randbytes(RANDOM_BYTES)
+            random_bytes = rng.randbytes(RANDOM_BYTES)
             plan = plan_rotation(status, keyring, console.key, console.name, list(named), random_bytes, force=is_forced)
             listed = {console.name, *(one.name for some in keys.values() for one in some)} if named else None
             forced = {console.key, *(one.key for one in named.values())} if is_forced else set()
             # A machine that is listed under its new name is wanted, although an earlier name was removed.
             forced |= {one.key for one in named.values() if self._is_only_renamed(one)}
             self._secrets.setdefault(plan.new, _Secret(self.step, listed, set())).forced |= forced
-            if chance.random() < 0.3:
-                self.loop.call_later(chance.uniform(0, 4), chance.choice([self.fault, self.repair]))
+            if rng.random() < 0.3:
+                self.loop.call_later(rng.uniform(0, 4), rng.choice([self.fault, self.repair]))
             key = read_machine_key(console.directory)
             assert key is not None
             first = Phase.ACCEPT if plan.begun is None else plan.begun.phase
@@ -300,14 +300,14 @@ class Administration:
         An idle cluster cannot know that its journal refuses appends, so there is a write before the status too.
         """
         console, self.network.weather = self._console(), CALM
-        if self.chance.random() < 0.5:
-            self.chance.choice([self.server.kill, self._fill_journal])()
+        if self.rng.random() < 0.5:
+            self.rng.choice([self.server.kill, self._fill_journal])()
         self.loop.run_for(_SETTLED_S)
         with self._client(console) as (client, terminal):
             self._write(client)
             cluster = Cluster(
                 terminal, url=self._urls[0], others=self._urls[1:], secret=None, token="-", holder="", clock=terminal,
-                chance=self.chance,
+                rng=self.rng,
             )  # fmt: skip
             is_healthy = False
             with suppress(WeftError):
@@ -318,16 +318,16 @@ class Administration:
         self._repair_journal()
 
     def fault(self) -> None:
-        one, other = self.chance.sample(self.machines, 2)
+        one, other = self.rng.sample(self.machines, 2)
         faults: list[Callable[[], None]] = [
             one.down,
             one.down,
             lambda: self.network.cut(one.name, other.name),
             lambda: self.network.cut(one.name, JOURNAL),
             lambda: setattr(self.network, "weather", _STORM),
-            self.chance.choice([self.server.kill, self._fill_journal]),
+            self.rng.choice([self.server.kill, self._fill_journal]),
         ]
-        self.chance.choice(faults)()
+        self.rng.choice(faults)()
 
     def repair(self) -> None:
         self.network.heal_all()
@@ -381,7 +381,7 @@ class Administration:
         return self.machines[-1]
 
     def _new_key(self, machine: AdministeredMachine) -> None:
-        config.replace_private_file(machine.directory / KEY_FILE, self.chance.randbytes(32).hex().encode())
+        config.replace_private_file(machine.directory / KEY_FILE, self.rng.randbytes(32).hex().encode())
 
     def _given(self, machine: AdministeredMachine) -> None:
         """The administrator has put its secrets there. The first time, that is also its backup."""
@@ -399,21 +399,21 @@ class Administration:
         if not trusted:
             raise _InterruptedError
         writer = self._writer()
-        return writer if writer in trusted and self.chance.random() < 0.9 else self.chance.choice(trusted)
+        return writer if writer in trusted and self.rng.random() < 0.9 else self.rng.choice(trusted)
 
     @contextmanager
     def _client(self, machine: AdministeredMachine, lasts_s: float = math.inf) -> Iterator[tuple[Client, Any]]:
         process = Process(self.loop, machine.name, seed=f"{self.seed} {self.step}", clock=machine.clock)
         terminal: Any = _Terminal(self.loop, machine, process, self.loop.time() + lasts_s)
         try:
-            yield Client(http=terminal, token="-", clock=terminal, chance=self.chance), terminal
+            yield Client(http=terminal, token="-", clock=terminal, chance=self.rng), terminal
         finally:
             process.kill()
 
     @contextmanager
     def _stopped(self, machine: AdministeredMachine | None = None) -> Iterator[AdministeredMachine]:
-        machine = machine or self.chance.choice(self.machines)
-        machine.down(in_order=self.chance.random() < 0.6)
+        machine = machine or self.rng.choice(self.machines)
+        machine.down(in_order=self.rng.random() < 0.6)
         self._observe()
         yield machine
         machine.up()

@@ -91,9 +91,9 @@ class Borrower:
 
     def use(self, hold: Hold) -> None:
         """Read a page, or write some and flush."""
-        if hold.opened.mode != "exclusive" or self._process.chance.random() < 0.3:
+        if hold.opened.mode != "exclusive" or self._process.rng.random() < 0.3:
             self._process.spawn(hold.use.read(), f"read {hold.region}")
-        elif self._process.chance.random() < 0.5:
+        elif self._process.rng.random() < 0.5:
             self._process.spawn(hold.use.write(), f"write {hold.region}")
         else:
             self._process.spawn(hold.use.flush(), f"flush {hold.region}")
@@ -120,7 +120,7 @@ class Borrower:
     async def _ask(self, what: str, flow: Flow[object]) -> object:
         self.under_way += 1
         try:
-            result = await run_async(flow, self._http, self._process.clock, self._process.chance)
+            result = await run_async(flow, self._http, self._process.clock, self._process.rng)
         except WeftError as error:
             self._note(f"{what}: {error.code}")
             return None
@@ -131,18 +131,18 @@ class Borrower:
             self.under_way -= 1
 
     async def _end_soon(self, hold: Hold) -> None:
-        await asyncio.sleep(self._process.chance.random() * _FLUSH_S)
+        await asyncio.sleep(self._process.rng.random() * _FLUSH_S)
         hold.use.ended = True
 
     async def _ask_quietly(self, flow: Flow[object]) -> object:
         """Send a request whose loss does not matter; return None then."""
         try:
-            return await run_async(flow, self._http, self._process.clock, self._process.chance)
+            return await run_async(flow, self._http, self._process.clock, self._process.rng)
         except WeftError:
             return None
 
     async def _attach(self, region: str, mode: str, takeover: bool) -> None:
-        flow = questions.attach(region, mode, self.name, takeover=takeover, patience_s=8.0)
+        flow = questions.attach(region, mode, self.name, takeover=takeover, timeout_s=8.0)
         opened = await self._ask(f"attach {region} {mode}", flow)
         if isinstance(opened, AttachmentOpenedBody):
             use = RegionUse(self._cluster, self._contents, self._process, self._ask_quietly, opened)

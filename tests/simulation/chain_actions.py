@@ -10,15 +10,15 @@ from weft.testing.lying_member import Lie
 class ChainActions(Actions):
     MORE_WEIGHTS: ClassVar[dict[str, float]] = {"lie": 3, "wipe_member": 1, "cut_members": 2, "replace_writer": 0.5}
 
-    def __init__(self, cluster, chance, *, uses_regions=False):
-        super().__init__(cluster, chance, uses_regions=uses_regions)
-        self.liars = chance.sample(range(len(cluster.hosts)), cluster.chain.chain.faults_max)
+    def __init__(self, cluster, rng, *, uses_regions=False):
+        super().__init__(cluster, rng, uses_regions=uses_regions)
+        self.liars = rng.sample(range(len(cluster.hosts)), cluster.chain.chain.faults_max)
         for watcher in self.watchers:
             watcher.position, watcher._due, watcher._since = 1, (2, 0), "1"  # The chain begins after a snapshot.
 
     def lie(self):
         """A liar never stops again, so the cluster must also come to rest with it."""
-        self.cluster.chain.lies[self.chance.choice(self.liars)] = self.chance.choice(list(Lie))
+        self.cluster.chain.lies[self.rng.choice(self.liars)] = self.rng.choice(list(Lie))
 
     def wipe_member(self):
         chain, host = self.cluster.chain, self._host()
@@ -31,12 +31,12 @@ class ChainActions(Actions):
         network, place = self.cluster.network, self._host().place
         others = [host.place for host in self.cluster.hosts if host.place != place]
         outage_s = self._outage_s()
-        for other in self.chance.sample(others, self.chance.randint(1, len(others))):
-            network.cut(place, other, both=self.chance.random() < 0.7)
+        for other in self.rng.sample(others, self.rng.randint(1, len(others))):
+            network.cut(place, other, both=self.rng.random() < 0.7)
             self._later(outage_s, partial(network.heal, place, other))
 
     def replace_writer(self):
         for host in self.cluster.hosts:
-            if host.is_serving and self.chance.random() < 0.7:
+            if host.is_serving and self.rng.random() < 0.7:
                 watch = host.coordinator.member.watch
                 host.process.context.run(watch.order_complaint, host.state.ledger.term)

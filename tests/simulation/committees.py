@@ -32,8 +32,8 @@ class CommitteeRun:
     """One run of a committee."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(f"committees {seed}")
-        self.cluster = Committees(self.chance.randint(3, 7), seed=seed, shared=seed % 2 == 0)
+        self.rng = random.Random(f"committees {seed}")
+        self.cluster = Committees(self.rng.randint(3, 7), seed=seed, shared=seed % 2 == 0)
         self.has_double_proposer = seed % 6 == 1
         """Whether a coordinator proposes two receipts with one number. It can block only its own log with that."""
         self.signed: dict[tuple[ClusterId, int], Claim] = {}
@@ -55,13 +55,13 @@ class CommitteeRun:
         network = self.cluster.network
         for _ in range(STEPS):
             network.weather = Weather(
-                loss=self.chance.choice([0.0, 0.05, 0.2]),
-                slow=self.chance.choice([0.0, 0.2]),
+                loss=self.rng.choice([0.0, 0.05, 0.2]),
+                slow=self.rng.choice([0.0, 0.2]),
                 slow_s_max=2.0,
                 repeat=0.05,
             )
             self._act()
-            self.cluster.loop.run_for(self.chance.expovariate(1.0))
+            self.cluster.loop.run_for(self.rng.expovariate(1.0))
         network.weather = CALM
         network.heal_all()
         for host in self.cluster.hosts.values():
@@ -81,17 +81,17 @@ class CommitteeRun:
 
     def _act(self) -> None:
         names = list(self.cluster.hosts)
-        one, other = self.chance.sample(names, 2)
+        one, other = self.rng.sample(names, 2)
         host = self.cluster.hosts[one]
-        draw = self.chance.random()
+        draw = self.rng.random()
         if draw < 0.55:
-            self._request(self.chance.choice(self._writers() or [one]))
+            self._request(self.rng.choice(self._writers() or [one]))
         elif draw < 0.7:
-            self.cluster.network.cut(one, other, both=self.chance.random() < 0.5)
+            self.cluster.network.cut(one, other, both=self.rng.random() < 0.5)
         elif draw < 0.8:
             self.cluster.network.heal_all()
         elif draw < 0.88 and host.process is not None:
-            host.kill(silently=self.chance.random() < 0.5)
+            host.kill(silently=self.rng.random() < 0.5)
         elif draw < 0.96:
             if host.process is None:
                 host.start()
@@ -112,10 +112,10 @@ class CommitteeRun:
         if host.coordinator is None or host.process is None or not host.is_serving:
             return
         writer = host.coordinator.writer
-        for _ in range(self.chance.randint(1, 5)):
+        for _ in range(self.rng.randint(1, 5)):
             self.requested += 1
-            key = workload_id(f"w{self.chance.randint(0, 50)}")
-            nodes = (f"n{self.chance.randint(0, 5)}",)
+            key = workload_id(f"w{self.rng.randint(0, 50)}")
+            nodes = (f"n{self.rng.randint(0, 5)}",)
             command = RequestReceipt(workload_id=key, blob_hash=key, nodes=nodes)
             host.process.spawn(_ignoring_refusals(writer.submit(command, internal_cause("sim"))))
 

@@ -16,7 +16,7 @@ from weft.coordinator.liveness.placement_nodes import can_store
 from weft.coordinator.scheduling.session_slots import Job, Jobs
 from weft.ledger.core.engine_choice import Candidate, JobNeeds
 from weft.ledger.core.state import Draft
-from weft.model.engine_pool import PoolKey, Seat
+from weft.model.engine_pool import PoolKey, ReplicaKey
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeLost, NodeRemoved
 from weft.model.ids import NodeId, PlacementId
 from weft.model.node import NodeStatus
@@ -136,16 +136,16 @@ class Dispatches:
         self._node_of: dict[str, NodeId] = {}
         self._lost: set[str] = set()
 
-    def _on_report(self, node_id: NodeId, seats: Collection[Seat] | None) -> None:
+    def _on_report(self, node_id: NodeId, seats: Collection[ReplicaKey] | None) -> None:
         """A node described its pools, or the description of these replicas (None: of all) was discarded."""
         assert self._coordinator is not None
         for key in [key for key in self._allowed if key[0] == node_id and (seats is None or key[1:] in seats)]:
             del self._allowed[key]
             self._granted.pop(key, None)
         for pool in self._coordinator._observations.pools_of(node_id).values():
-            if seats is not None and pool.seat not in seats:
+            if seats is not None and pool.replica_key not in seats:
                 continue
-            self._allowed[node_id, *pool.seat] = pool.slots_free if pool.is_open else 0
+            self._allowed[node_id, *pool.replica_key] = pool.slots_free if pool.is_open else 0
 
     def _on_merged(self, draft: Draft, events: list[Event]) -> None:
         for event in events:

@@ -187,8 +187,8 @@ def invariant_engines_have_ready_pools(judge: Judge) -> None:
         return
     for node_id in coordinator.bindings.owners:
         for binding in coordinator.bindings.of(node_id):
-            seat = (binding.pool_id, binding.replica_id)
-            pool = coordinator._observations.pools_of(node_id).get(seat) if node_id is not None else None
+            replica_key = (binding.pool_id, binding.replica_id)
+            pool = coordinator._observations.pools_of(node_id).get(replica_key) if node_id is not None else None
             if pool is None or not pool.ready or pool.url != binding.url:
                 raise BrokenError(f"{binding.pool_id} of {node_id} is bound to {binding.url} and described as {pool}")
 

@@ -55,11 +55,11 @@ class Office:
         self.contents, self.record = Contents(), Record()
         self._hour_s = hour_s
         self._began_s = 0.0
-        self._chance = random.Random(f"office {seed}")
+        self._rng = random.Random(f"office {seed}")
         self._world = self.cluster.program("world")
         self._owners: dict[str, Owner] = {}
         for machine in self.cluster.machines.values():
-            owner = Owner(self._chance.choice((8, 16, 16, 32)) * GIB, DESKTOP_BYTES)
+            owner = Owner(self._rng.choice((8, 16, 16, 32)) * GIB, DESKTOP_BYTES)
             machine.owner = self._owners[machine.name] = owner
             machine.lend_bytes = owner.total_bytes * 7 // 8
 
@@ -110,24 +110,24 @@ class Office:
         await asyncio.sleep(max(0.0, self._began_s + (24 * day + hour) * self._hour_s - self.cluster.loop.time()))
 
     async def _own(self, machine: SimulatedMachine, at_night: str, days: int) -> None:
-        chance, owner = self._chance, self._owners[machine.name]
+        rng, owner = self._rng, self._owners[machine.name]
         for day in range(min(days, 5)):
-            await self._until(day, hour := chance.uniform(7.5, 10))
+            await self._until(day, hour := rng.uniform(7.5, 10))
             self._turn_on(machine)
-            usual_bytes = round(owner.total_bytes * chance.uniform(0.2, 0.45))
-            leaves_at, has_lunched = chance.uniform(16, 19), False
+            usual_bytes = round(owner.total_bytes * rng.uniform(0.2, 0.45))
+            leaves_at, has_lunched = rng.uniform(16, 19), False
             while hour < leaves_at:
                 self._want(machine, usual_bytes, 50 * MIB)
-                await self._until(day, hour := hour + chance.uniform(0.5, 2))
+                await self._until(day, hour := hour + rng.uniform(0.5, 2))
                 if hour > 12 and not has_lunched and at_night == "asleep":
                     has_lunched = True
                     await self._turn_off(machine, "asleep")
                     await self._until(day, hour := hour + 1)
                     self._turn_on(machine)
-                elif chance.random() < 0.3:
-                    speed = chance.choice((20 * MIB, 100 * MIB, 2 * GIB))
-                    self._want(machine, round(owner.total_bytes * chance.uniform(0.7, 0.97)), speed)
-                    await self._until(day, hour := hour + chance.uniform(0.2, 1))
+                elif rng.random() < 0.3:
+                    speed = rng.choice((20 * MIB, 100 * MIB, 2 * GIB))
+                    self._want(machine, round(owner.total_bytes * rng.uniform(0.7, 0.97)), speed)
+                    await self._until(day, hour := hour + rng.uniform(0.2, 1))
             self._want(machine, DESKTOP_BYTES, 0)
             if at_night != "on":
                 await self._turn_off(machine, at_night)
@@ -184,6 +184,6 @@ class Office:
         borrower = Borrower(self.cluster, f"borrower-{region}", self.contents)
         borrower.attach(region, "exclusive", takeover=False)
         while True:
-            await asyncio.sleep(self._chance.uniform(1, 5))
+            await asyncio.sleep(self._rng.uniform(1, 5))
             for hold in borrower.holds:
                 borrower.use(hold)

@@ -130,7 +130,7 @@ class RegionUse:
         due = max(self.contents.flushed.get(place, 0), self.contents.seen.get(place, 0))
         self._reading[layout] = self._reading.get(layout, 0) + 1
         try:
-            for replica in self._process.chance.sample(extent.replicas, len(extent.replicas)):
+            for replica in self._process.rng.sample(extent.replicas, len(extent.replicas)):
                 try:
                     value = (await self._memory(replica)).read(self._grant, *page)
                 except WeftError:
@@ -285,7 +285,7 @@ class RegionUse:
         indices = [extent.index for extent in _extents(self._region) if extent.index not in lost]
         if not indices:
             return None
-        return self._process.chance.choice(indices[:3]), self._process.chance.randrange(PAGES)
+        return self._process.rng.choice(indices[:3]), self._process.rng.randrange(PAGES)
 
     def _extent(self, index: int) -> ExtentInfo:
         return next(extent for extent in _extents(self._region) if extent.index == index)

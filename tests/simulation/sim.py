@@ -103,7 +103,7 @@ class Simulation:
         members: int = 0,
         out: TextIO | None = None,
     ) -> None:
-        chance = random.Random(f"simulation {seed}")
+        rng = random.Random(f"simulation {seed}")
         layered, paired = (False, False) if members else kind_of(seed)
         self.seed = seed
         self.steps = steps
@@ -111,18 +111,18 @@ class Simulation:
             seed,
             agents=agents,
             lend_stripes=64,
-            on_memory=chance.random() < 0.25 and not (layered or paired or members),
-            cloud=chance.random() < 0.7,
+            on_memory=rng.random() < 0.25 and not (layered or paired or members),
+            cloud=rng.random() < 0.7,
             layered=layered,
-            on_chain=chance.random() < 0.5,
+            on_chain=rng.random() < 0.5,
             paired=paired,
             members=members,
             out=out,
         )
-        self.actions = (ChainActions if members else Actions)(self.cluster, chance, uses_regions=uses_regions)
+        self.actions = (ChainActions if members else Actions)(self.cluster, rng, uses_regions=uses_regions)
         self.judge = Judge(self.cluster)
         self.judge.watchers = self.actions.watchers
-        self._chance = chance
+        self._rng = rng
         self._step = 0
 
     def run(self) -> Outcome:
@@ -157,16 +157,16 @@ class Simulation:
     def _run_steps(self) -> None:
         self.cluster.start_hosts()
         for machine in self.cluster.machines.values():
-            if machine.rack is not None and self._chance.random() < 0.5:
+            if machine.rack is not None and self._rng.random() < 0.5:
                 machine.rack.start("p0", 2, ("small",))
-            if self._chance.random() < 0.9:
+            if self._rng.random() < 0.9:
                 machine.start()
         for watcher in self.actions.watchers:
             watcher.start()
         for step in range(1, self.steps + 1):
             self._step = step
             self.actions.act()
-            self.cluster.loop.run_for(min(10.0, self._chance.expovariate(1 / _STEP_S_MEAN)))
+            self.cluster.loop.run_for(min(10.0, self._rng.expovariate(1 / _STEP_S_MEAN)))
             if self._step % _COLLECT_STEPS == 0:
                 gc.collect()
             self.judge.look()

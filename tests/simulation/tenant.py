@@ -1,7 +1,7 @@
 """A simulated program that runs jobs: it asks for a place, runs the job there for a while, and returns the place.
 
-If a job's node is lost, the job is placed again in the same session. If an engine has no room after all, it refuses the
-job, and the program returns the place, as a client must.
+If a job's node is lost, the job is placed again in the same session. If an engine has no space after all, it refuses
+the job, and the program returns the place, as a client must.
 """
 
 from typing import Any
@@ -91,4 +91,4 @@ class Tenant:
 
     async def _do(self, operation: str, **values: Any) -> Any:
         flow = question(operation, **values)
-        return await run_async(flow, self._http, self._process.clock, self._process.chance)
+        return await run_async(flow, self._http, self._process.clock, self._process.rng)

@@ -185,12 +185,12 @@ def test_binding_to_lost_engine_is_detected(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_missing_event_in_stream_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    original, count = EventHandlers._spell, itertools.count(1)
+    original, count = EventHandlers._format, itertools.count(1)
 
     def broken(watch: EventHandlers, sealed: Any, seen: int | None) -> bytes:
         return b"" if next(count) % 40 == 0 else original(watch, sealed, seen)
 
-    monkeypatch.setattr(EventHandlers, "_spell", broken)
+    monkeypatch.setattr(EventHandlers, "_format", broken)
     assert "was handed" in first_violation()
 
 
@@ -216,7 +216,7 @@ def test_witness_that_answers_before_sync_is_detected(monkeypatch: pytest.Monkey
         original(store, log, machine)
         store.synced_bytes = log.size_bytes
 
-    def lose_unsynced(store: Any, chance: Any) -> None:
+    def lose_unsynced(store: Any, rng: Any) -> None:
         os.truncate(store.log.path, store.synced_bytes)
         store.log.close()
 

@@ -51,7 +51,7 @@ def test_node_stays_online_while_the_log_refuses_its_new_offer(cluster: Cluster)
     assert state is not None
     node = state.nodes.rows[NodeId("n1")]
     # The node's next heartbeats differ from the log, as after its owner took memory back.
-    cluster.host.disk.refuses.chance = 1.0
+    cluster.host.disk.refuses.rng = 1.0
     cluster.host.disk._random.random = lambda: 0.99  # A refused append stores nothing.
     state.nodes.rows[node.node_id] = msgspec.structs.replace(node, lend_bytes=node.lend_bytes * 2)
     for _ in range(90):

@@ -86,7 +86,7 @@ def test_fault_strikes_as_configured() -> None:
     assert [countdown.strikes() for _ in range(4)] == [False, False, True, False]
     assert all(Fault.lasting().strikes() for _ in range(3))
     assert not Fault().strikes()
-    half = Fault(random.Random(1), chance=0.5)
+    half = Fault(random.Random(1), rng=0.5)
     assert 20 < sum(half.strikes() for _ in range(100)) < 80
 
 
@@ -122,7 +122,7 @@ def test_lost_answer_does_not_undo_request() -> None:
     program = cluster.program("p")
     cluster.network.cut(PLACE, "p", both=False)
     with pytest.raises((TimedOut, Unreachable)):
-        cluster.do(program, cluster.ask(program, questions.plan_region("r", 4 << 20, patience_s=30)))
+        cluster.do(program, cluster.ask(program, questions.plan_region("r", 4 << 20, timeout_s=30)))
     cluster.network.heal_all()
     cluster.loop.run_for(10)
     assert cluster.do(program, cluster.ask(program, questions.region("r"))).name == "r"

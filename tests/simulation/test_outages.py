@@ -89,27 +89,27 @@ class ReferenceMonitor:
             self._is_recovering = self._good >= 2
 
 
-async def cause_outages(lab: Lab, chance: random.Random, outages: int) -> None:
+async def cause_outages(lab: Lab, rng: random.Random, outages: int) -> None:
     """Cause `outages` outages one after the other, sometimes of several layers at once."""
     for _ in range(outages):
-        await asyncio.sleep(chance.expovariate(1 / 2.0))
-        affected = chance.choices(
+        await asyncio.sleep(rng.expovariate(1 / 2.0))
+        affected = rng.choices(
             [[Role.PRIMARY], [Role.PRIMARY, Role.SECONDARY], list(ALL), [Role.SECONDARY]], [6, 2, 1, 1]
         )
         for role in affected[0]:
             layer = lab.layers[role]
-            match chance.choice(["down", "down", "down", "hangs", "fails", "unknown", "both"]):
+            match rng.choice(["down", "down", "down", "hangs", "fails", "unknown", "both"]):
                 case "down":
                     layer.is_down = True
                 case "hangs":
                     layer.latency_ms = HANG_MS
                 case "fails":
-                    layer.fails_before = Fault(chance, chance=0.7)
+                    layer.fails_before = Fault(rng, rng=0.7)
                 case "unknown":
-                    layer.fails_after = Fault(chance, chance=0.7)
+                    layer.fails_after = Fault(rng, rng=0.7)
                 case _:
-                    layer.fails_before = layer.fails_after = Fault(chance, chance=0.4)
-        await asyncio.sleep(chance.choice([0.5, 1.5, 4.0, 6.0, 12.0]) * chance.uniform(0.8, 1.2))
+                    layer.fails_before = layer.fails_after = Fault(rng, rng=0.4)
+        await asyncio.sleep(rng.choice([0.5, 1.5, 4.0, 6.0, 12.0]) * rng.uniform(0.8, 1.2))
         end_outages(lab)
 
 
@@ -132,7 +132,7 @@ def writes_of(writer: int, count: int) -> list[Write]:
     return writes
 
 
-async def write_all(lab: Lab, writes: list[Write], chance: random.Random, pause_s: float = 0.0) -> int:
+async def write_all(lab: Lab, writes: list[Write], rng: random.Random, pause_s: float = 0.0) -> int:
     """Send the writes one after the other, and retry each until it is acknowledged."""
     acknowledged = 0
     for request, command in writes:
@@ -146,7 +146,7 @@ async def write_all(lab: Lab, writes: list[Write], chance: random.Random, pause_
                     raise
                 await asyncio.sleep(0.5)
         if pause_s:
-            await asyncio.sleep(chance.expovariate(1 / pause_s))
+            await asyncio.sleep(rng.expovariate(1 / pause_s))
     return acknowledged
 
 
@@ -155,14 +155,14 @@ def run_with_outages(writers: list[list[Write]], outages: int, *, duration_s: fl
     results: list[RunResult] = []
 
     async def scenario(lab: Lab) -> None:
-        chance = random.Random(f"outages {seed}")
+        rng = random.Random(f"outages {seed}")
         lab.clock = FrozenWall(lab)  # type: ignore[assignment]
         end_outages(lab)
         await lab.serve(RETRYING)
         reference = ReferenceMonitor(lab)
         await lab.create_cluster()
-        causing = asyncio.ensure_future(cause_outages(lab, chance, outages))
-        writing = [write_all(lab, writes, chance, duration_s / len(writes)) for writes in writers]
+        causing = asyncio.ensure_future(cause_outages(lab, rng, outages))
+        writing = [write_all(lab, writes, rng, duration_s / len(writes)) for writes in writers]
         acknowledged = sum(await asyncio.gather(*writing))
         await causing
         end_outages(lab)
@@ -228,9 +228,9 @@ def test_state_after_outages_equals_state_without(outages: int, writes: int) -> 
 
 
 async def test_outages_below_threshold_cause_no_failover(lab: Lab) -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     await lab.serve_cluster()
-    writing = asyncio.ensure_future(write_all(lab, writes_of(0, 200), chance, 0.5))
+    writing = asyncio.ensure_future(write_all(lab, writes_of(0, 200), rng, 0.5))
     for _ in range(50):
         lab.primary.is_down = True
         await asyncio.sleep(1.8 * INTERVAL_MS / 1_000)
@@ -244,17 +244,17 @@ async def test_outages_below_threshold_cause_no_failover(lab: Lab) -> None:
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))])
 def test_crashes_during_outages_lose_no_acknowledged_write(seed: int, tmp_path: Path) -> None:
     async def scenario(lab: Lab) -> None:
-        chance = random.Random(f"kills {seed}")
+        rng = random.Random(f"kills {seed}")
         end_outages(lab)
         await lab.serve_cluster(POLICY)
-        causing = asyncio.ensure_future(cause_outages(lab, chance, 12))
+        causing = asyncio.ensure_future(cause_outages(lab, rng, 12))
         acknowledged: list[int] = []
         number = 0
         while not causing.done():
             writing = [asyncio.ensure_future(lab.register(number + one)) for one in range(5)]
             await asyncio.sleep(0.2)
-            await asyncio.wait(writing, timeout=chance.expovariate(1 / 2.0))
-            if chance.random() < 0.1:
+            await asyncio.wait(writing, timeout=rng.expovariate(1 / 2.0))
+            if rng.random() < 0.1:
                 await lab.kill()
                 for task in writing:
                     task.cancel()

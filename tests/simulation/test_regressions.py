@@ -16,7 +16,7 @@ from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator.handlers.attachments import AttachmentHandlers
 from weft.coordinator.limits import Limits
 from weft.coordinator.liveness.reachability import Reachability
-from weft.coordinator.writer.idempotency import spell_cause
+from weft.coordinator.writer.idempotency import format_cause
 from weft.ledger.journal import MemoryJournal
 from weft.model.batch import SealedBatch
 from weft.model.commands import RequestReceipt
@@ -39,7 +39,7 @@ def test_node_joins_despite_concurrent_cluster_destruction(cloud: bool) -> None:
         program = cluster.program("p")
         for _ in range(3):
             cluster.loop.run_until(lambda: _is_founded(cluster), 5)  # noqa: B023
-            program.spawn(cluster.ask(program, question("destroy_cluster", patience_s=0.5)))
+            program.spawn(cluster.ask(program, question("destroy_cluster", timeout_s=0.5)))
             cluster.loop.run_for(0.01)
         cluster.loop.run_for(2)
         if not _is_founded(cluster):
@@ -339,8 +339,8 @@ async def test_repeated_plan_is_recognized_after_observations_changed(monkeypatc
 
 
 def test_repeated_request_for_receipt_is_recognized_after_placement_changed() -> None:
-    def spelled(workload: bytes, node: str) -> str:
+    def formatted(workload: bytes, node: str) -> str:
         command = RequestReceipt(workload_id=workload, blob_hash=workload, nodes=(node,))
-        return spell_cause(Cause(request_id="once", named=True), command)
+        return format_cause(Cause(request_id="once", named=True), command)
 
-    assert spelled(b"one", "a") == spelled(b"one", "b") != spelled(b"two", "a")
+    assert formatted(b"one", "a") == formatted(b"one", "b") != formatted(b"two", "a")

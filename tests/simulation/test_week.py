@@ -16,7 +16,7 @@ import pytest
 
 from harness.core import register_node
 from harness.fakes import SECRET
-from tests.availability.lab import Chance
+from tests.availability.lab import Rng
 from weft.config import read_coordinator_settings
 from weft.coordinator.app import Coordinator
 from weft.coordinator.limits import Limits
@@ -49,7 +49,7 @@ class Week:
     def __init__(self, directory: Path, seed: int, *, rests: bool) -> None:
         self.loop = SimulatedLoop(seed)
         self.clock = ProcessClock(self.loop, started_s=500.0)
-        self.chance = random.Random(f"week {seed}")
+        self.rng = random.Random(f"week {seed}")
         self.log = io.StringIO()
         self.disk, self.backups = directory / "disk", directory / "backups"
         self.layers = {
@@ -70,7 +70,7 @@ class Week:
         self.coordinator = make_coordinator(
             SqliteJournal(self.disk),
             self.clock,
-            Chance((self.loop, self.lives)),
+            Rng((self.loop, self.lives)),
             log,
             secret=SECRET,
             name=f"life-{self.lives}",
@@ -98,8 +98,8 @@ class Week:
 
     async def live_through(self, day: int) -> None:
         """Writes, an outage of the primary on some days, and a backup."""
-        for number in range(self.chance.randint(1, 6)):
-            self.layers[Role.PRIMARY].is_down = self.chance.random() < 0.2
+        for number in range(self.rng.randint(1, 6)):
+            self.layers[Role.PRIMARY].is_down = self.rng.random() < 0.2
             await asyncio.sleep(4 * CHECK_MS / 1_000)
             await self.write(f"day{day}-{number}")
         self.layers[Role.PRIMARY].is_down = False
@@ -117,7 +117,7 @@ class Week:
         await self.stop()
         shutil.rmtree(self.disk)
         shutil.copytree(self.backups / str(day), self.disk)
-        self.layers[Role.SECONDARY].is_down = self.chance.random() < 0.3
+        self.layers[Role.SECONDARY].is_down = self.rng.random() < 0.3
         await self.start()
         self.layers[Role.SECONDARY].is_down = False
 
@@ -128,11 +128,11 @@ class Week:
 
 async def live(week: Week) -> None:
     await week.start()
-    restored_on = week.chance.randrange(1, DAYS)
+    restored_on = week.rng.randrange(1, DAYS)
     for day in range(DAYS):
         await week.live_through(day)
         if day == restored_on:
-            await week.restore(week.chance.randint(max(0, day - 6), day))
+            await week.restore(week.rng.randint(max(0, day - 6), day))
     await asyncio.sleep(4 * CHECK_MS / 1_000)
     assert week.coordinator is not None
     if missing := week.acknowledged - week.names():
@@ -156,7 +156,7 @@ async def take_other_branch(week: Week, missing: set[str]) -> None:
     await week.stop()
     settings = read_coordinator_settings({"WEFT_SECRET": SECRET.decode()}, data_dir=str(week.disk))
     snapshots = SnapshotFolder(week.disk / "snapshots", KEY)
-    offline: Any = OfflineLedger(settings, snapshots, {}, week.clock, Chance("choose"), Log(week.log, int))
+    offline: Any = OfflineLedger(settings, snapshots, {}, week.clock, Rng("choose"), Log(week.log, int))
     offline._open_layers = lambda: nullcontext(week.layers)
     await offline.choose_branch(found[0].branch_id, None)
     await week.start()

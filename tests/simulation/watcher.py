@@ -17,7 +17,7 @@ from weft.testing.network import SimulatedHttp
 from weft.testing.process import Process
 
 _PAUSE_S = 1.0
-_PATIENCE_S = 20.0
+_TIMEOUT_S = 20.0
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -62,9 +62,7 @@ class Watcher:
 
     async def _watch(self, process: Process) -> None:
         http = SimulatedHttp(self._cluster.network, process, PLACE)
-        client = AsyncClient(
-            PLACE, token="", timeout=_PATIENCE_S, http=http, clock=process.clock, chance=process.chance
-        )
+        client = AsyncClient(PLACE, token="", timeout=_TIMEOUT_S, http=http, clock=process.clock, chance=process.rng)
         while True:
             try:
                 async for event in client.events(self._since):

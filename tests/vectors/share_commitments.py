@@ -36,12 +36,12 @@ def layout(ns: bytes, data: bytes, version: int, signer: bytes) -> list[bytes]:
         square[at + 29] = 2 * version + (number == 0)
     square[30:34] = len(data).to_bytes(4, "big")
     square[34 : 34 + len(signer)] = signer
-    room = 512 - 34 - len(signer)
+    space = 512 - 34 - len(signer)
     for position in range(len(data) - 1, -1, -1):
-        if position < room:
+        if position < space:
             square[34 + len(signer) + position] = data[position]
         else:
-            number, within = divmod(position - room, 482)
+            number, within = divmod(position - space, 482)
             square[512 * (number + 1) + 30 + within] = data[position]
     return [bytes(square[at : at + 512]) for at in range(0, len(square), 512)]
 

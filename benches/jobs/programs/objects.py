@@ -7,10 +7,10 @@ SCALE = float(sys.argv[1])
 COUNT = int(400_000 * SCALE)
 READS = int(600_000 * SCALE)
 
-chance = random.Random(1)
+rng = random.Random(1)
 objects = {number: [number, str(number)] for number in range(COUNT)}
 total = 0
 for _ in range(READS):
-    most = COUNT // 10 if chance.random() < 0.9 else COUNT
-    total += len(objects[chance.randrange(most)][1])
+    most = COUNT // 10 if rng.random() < 0.9 else COUNT
+    total += len(objects[rng.randrange(most)][1])
 print(total)

@@ -160,7 +160,7 @@ async def _run(
             listen=servers.listen,
             restart=Restart(settings, servers, _remark, replaces=replaces),
             clock=clock,
-            chance=secrets.SystemRandom(),
+            rng=secrets.SystemRandom(),
             status_log=StatusLog(announce=_announce, remark=_remark),
             read_token=_reread_token,
             read_load=LoadMeter(read_gpus=gpus.read).read,

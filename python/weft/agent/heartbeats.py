@@ -27,7 +27,7 @@ from weft.agent.rtt_schedule import Measured
 from weft.api.client.coordinator_api import CoordinatorApi, addresses, endpoint_records
 from weft.api.client.endpoint_list import Directory
 from weft.api.client.flow import Flow, run_async
-from weft.api.client.interfaces import AsyncClock, AsyncHttp, Chance
+from weft.api.client.interfaces import AsyncClock, AsyncHttp, Rng
 from weft.api.endpoints import EndpointList
 from weft.api.fields import copy_fields
 from weft.api.heartbeat import (
@@ -52,7 +52,7 @@ from weft.dataplane import TransportReport
 from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.followers import ExtentKey
-from weft.model.ids import Generation, Incarnation, NodeId, parse_incarnation, spell_incarnation
+from weft.model.ids import Generation, Incarnation, NodeId, format_incarnation, parse_incarnation
 from weft.runtime.waiting import wait_for_first
 
 # While this node still works on its target, the coordinator answers each heartbeat at once, with the target that the
@@ -77,14 +77,14 @@ class AnotherClusterError(Exception):
 class FlowRunner:
     """Runs client flows with this node's HTTP client, clock and random source."""
 
-    def __init__(self, http: AsyncHttp, clock: AsyncClock, chance: Chance) -> None:
+    def __init__(self, http: AsyncHttp, clock: AsyncClock, rng: Rng) -> None:
         self._http = http
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
 
     async def ask[T](self, flow: Flow[T]) -> T:
         """Run a flow and return its result."""
-        return await run_async(flow, self._http, self._clock, self._chance)
+        return await run_async(flow, self._http, self._clock, self._rng)
 
 
 class HeartbeatSender:
@@ -297,7 +297,7 @@ class HeartbeatSender:
 
     def _body(self, wait_ms: int, task_report: TaskReport | None, pool_report: PoolReport | None) -> BeatBody:
         return BeatBody(
-            incarnation=spell_incarnation(self._incarnation),
+            incarnation=format_incarnation(self._incarnation),
             generation=self._holdings.generation,
             wait_ms=wait_ms,
             observations=Observations(

@@ -17,7 +17,7 @@ from weft.api.heartbeat import BeatBody, Observations
 from weft.api.nodes import NodeBody
 from weft.dataplane import RdmaRecord
 from weft.model.errors import ClusterExists, ClusterNotFound, NodeExists, NotFound
-from weft.model.ids import Incarnation, spell_incarnation
+from weft.model.ids import Incarnation, format_incarnation
 
 
 def find_or_found(coordinator: CoordinatorApi, name: str) -> Flow[ClusterInfo]:
@@ -55,12 +55,12 @@ def join(
     yield from coordinator.publish_endpoint(settings.name, settings.host, port, rdma)
 
 
-def leave(coordinator: CoordinatorApi, settings: NodeSettings, patience_s: float) -> Flow[None]:
+def leave(coordinator: CoordinatorApi, settings: NodeSettings, timeout_s: float) -> Flow[None]:
     """Leave the cluster through the API that the node registered with."""
     if settings.cloud is not None and settings.cloud.registers:
-        yield from coordinator.deregister_pools(settings.name, patience_s)
+        yield from coordinator.deregister_pools(settings.name, timeout_s)
     else:
-        yield from coordinator.leave(settings.name, patience_s)
+        yield from coordinator.leave(settings.name, timeout_s)
 
 
 def check_admitted(coordinator: CoordinatorApi, name: str, key: str) -> Flow[None]:
@@ -75,7 +75,7 @@ def _begin_incarnation(
     """Send the first heartbeat of a new incarnation, if there is one."""
     if incarnation is not None:
         seen = Observations(lend_bytes=settings.lend_bytes)
-        body = BeatBody(incarnation=spell_incarnation(incarnation), generation=0, observations=seen)
+        body = BeatBody(incarnation=format_incarnation(incarnation), generation=0, observations=seen)
         yield from coordinator.beat(settings.name, body)
 
 

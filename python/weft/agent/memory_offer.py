@@ -1,7 +1,7 @@
 """Decides how much memory a node offers: what the programs of its machine leave idle. Pure functions of time.
 
 The offer falls as soon as programs need the memory. If it falls below what the node holds, the coordinator moves the
-difference to machines with room. Until then that memory is on the disk (`rust/transport/src/lender/spilling.rs`).
+difference to machines with space. Until then that memory is on the disk (`rust/transport/src/lender/spilling.rs`).
 
 The offer rises only to what has been idle for a while. That while doubles each time that the node has to give memory
 back, so a machine whose owner needs it again and again lends only what the owner never needs.
@@ -89,16 +89,16 @@ class MemoryOffer:
         if reading.battery is not None and reading.battery <= _BATTERY_LOW:
             idle_bytes = 0
         reserve_bytes = min(max(reading.total_bytes // _RESERVE_PART, _RESERVE_MIN), _RESERVE_MAX)
-        room_bytes = idle_bytes - reserve_bytes
+        space_bytes = idle_bytes - reserve_bytes
         if reading.stalled > _STALLED_MAX:
-            room_bytes -= reading.total_bytes // _STALLED_PART
+            space_bytes -= reading.total_bytes // _STALLED_PART
         # With the reserve once more, or the offer would fall again as soon as a program takes a little.
         step_bytes = max(1, reading.total_bytes // _STEPS // STRIPE_BYTES) * STRIPE_BYTES
-        fitting_bytes = max(0, room_bytes - reserve_bytes)
+        fitting_bytes = max(0, space_bytes - reserve_bytes)
         fitting_bytes = (
             self._lend_bytes if fitting_bytes >= self._lend_bytes else fitting_bytes // step_bytes * step_bytes
         )
-        if self.offered_bytes > min(max(0, room_bytes), self._lend_bytes):
+        if self.offered_bytes > min(max(0, space_bytes), self._lend_bytes):
             self._fall(fitting_bytes, held_bytes, now_s)
         else:
             self._rise(fitting_bytes, now_s)

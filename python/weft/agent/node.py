@@ -34,7 +34,7 @@ from weft.agent.sleep_watch import PowerState, watch_sleep
 from weft.agent.status_log import StatusLog
 from weft.api.client.coordinator_api import CoordinatorApi
 from weft.api.client.flow import Flow
-from weft.api.client.interfaces import AsyncClock, AsyncHttp, Chance
+from weft.api.client.interfaces import AsyncClock, AsyncHttp, Rng
 from weft.client.connection.announced_address import ADDRESS_CHECK_MS
 from weft.config import join_address
 from weft.dataplane import RdmaRecord
@@ -85,7 +85,7 @@ class Agent:
         http: AsyncHttp,
         listen: Listen,
         clock: AsyncClock,
-        chance: Chance,
+        rng: Rng,
         status_log: StatusLog,
         read_token: Callable[[], str | None] | None = None,
         watch_engines: Callable[..., Engines] = Engines,
@@ -119,10 +119,10 @@ class Agent:
         self._settings = settings
         self._coordinator = CoordinatorApi(token, _REQUEST_S)
         self._token = token
-        self._runner = FlowRunner(http, clock, chance)
+        self._runner = FlowRunner(http, clock, rng)
         self._listen = listen
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self._status_log = status_log
         self._pause_s = _PAUSE_FIRST_S
         self._announced = False
@@ -186,7 +186,7 @@ class Agent:
             cluster = await self._runner.ask(CoordinatorApi(self._token, _REPLACE_S).cluster(members=False))
             await self._update_address()
             return None if stopped.done() else await self._restart.take_over(cluster.cluster_id, stopped.done)
-        incarnation = Incarnation(self._chance.getrandbits(63) + 1)
+        incarnation = Incarnation(self._rng.getrandbits(63) + 1)
         entering = asyncio.ensure_future(self._join(incarnation))
         await asyncio.wait((entering, stopped), return_when=asyncio.FIRST_COMPLETED)
         if not entering.done():
@@ -540,7 +540,7 @@ class Agent:
         self._status_log.begin(f"{error}; trying again until it answers")
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _PAUSE_LONGEST_S)
         # Of a random length, so that not all nodes come back at once.
-        await self._clock.sleep(pause_s * (0.5 + 0.5 * self._chance.random()))
+        await self._clock.sleep(pause_s * (0.5 + 0.5 * self._rng.random()))
 
     def _recovered(self) -> None:
         self._pause_s = _PAUSE_FIRST_S

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from weft.api.engine_nodes import PoolBody
-from weft.api.heartbeat import SeatBody
+from weft.api.heartbeat import ReplicaKeyBody
 from weft.model.constants import KIB
-from weft.model.engine_pool import DEFAULT_REPLICA_ID, Seat
+from weft.model.engine_pool import DEFAULT_REPLICA_ID, ReplicaKey
 
 BEAT_POOLS_BYTES_MAX: Final = 512 * KIB
 """For descriptions of engine pools in one heartbeat: half a body, and several times the largest handoff file."""
@@ -27,7 +27,7 @@ class PoolReport(NamedTuple):
     """What one heartbeat reports about pools. `seats` names all pools; it is None if `pools` describes all of them."""
 
     pools: list[PoolBody]
-    seats: list[SeatBody] | None = None
+    seats: list[ReplicaKeyBody] | None = None
 
 
 class PoolReporter:
@@ -36,40 +36,46 @@ class PoolReporter:
     def __init__(self, remark: Callable[[str], None], bytes_max: int = BEAT_POOLS_BYTES_MAX) -> None:
         self._remark = remark
         self._bytes_max = bytes_max
-        self._acknowledged: dict[Seat, PoolBody] = {}
+        self._acknowledged: dict[ReplicaKey, PoolBody] = {}
         """The descriptions that the coordinator has, the oldest first."""
-        self._waiting: dict[Seat, PoolBody] = {}
+        self._waiting: dict[ReplicaKey, PoolBody] = {}
         """The descriptions that it does not have yet, the longest waiting first."""
-        self._refused: frozenset[Seat] = frozenset()
+        self._refused: frozenset[ReplicaKey] = frozenset()
         self._last_report = PoolReport([])
 
     @property
     def is_behind(self) -> bool:
         """Whether pools are still waiting that the last report did not describe."""
-        described = {_seat(pool) for pool in self._last_report.pools}
-        return self._last_report.seats is not None and any(seat not in described for seat in self._waiting)
+        described = {_replica_key(pool) for pool in self._last_report.pools}
+        return self._last_report.seats is not None and any(
+            replica_key not in described for replica_key in self._waiting
+        )
 
     def choose(self, pools: Sequence[PoolBody]) -> PoolReport:
         """The report for the next heartbeat, given the current pools."""
-        sizes = {_seat(pool): len(msgspec.json.encode(pool)) + 1 for pool in pools}
-        self._refuse({seat: size for seat, size in sizes.items() if size > self._bytes_max})
-        present = {seat: pool for pool in pools if (seat := _seat(pool)) not in self._refused}
-        if sum(sizes[seat] for seat in present) <= self._bytes_max:
+        sizes = {_replica_key(pool): len(msgspec.json.encode(pool)) + 1 for pool in pools}
+        self._refuse({replica_key: size for replica_key, size in sizes.items() if size > self._bytes_max})
+        present = {replica_key: pool for pool in pools if (replica_key := _replica_key(pool)) not in self._refused}
+        if sum(sizes[replica_key] for replica_key in present) <= self._bytes_max:
             self._acknowledged, self._waiting = {}, {}
             self._last_report = PoolReport(list(present.values()))
             return self._last_report
-        self._acknowledged = {seat: pool for seat, pool in self._acknowledged.items() if present.get(seat) == pool}
+        self._acknowledged = {
+            replica_key: pool for replica_key, pool in self._acknowledged.items() if present.get(replica_key) == pool
+        }
         # A pool that has changed again keeps its place in the queue.
-        untold = {seat: pool for seat, pool in present.items() if seat not in self._acknowledged}
-        self._waiting = {seat: untold[seat] for seat in self._waiting if seat in untold} | untold
+        untold = {replica_key: pool for replica_key, pool in present.items() if replica_key not in self._acknowledged}
+        self._waiting = {
+            replica_key: untold[replica_key] for replica_key in self._waiting if replica_key in untold
+        } | untold
         chosen, left_bytes = [], self._bytes_max
-        for seat, pool in (self._waiting | self._acknowledged).items():
-            left_bytes -= sizes[seat]
+        for replica_key, pool in (self._waiting | self._acknowledged).items():
+            left_bytes -= sizes[replica_key]
             if left_bytes < 0:
                 break
             chosen.append(pool)
         self._last_report = PoolReport(
-            chosen, [SeatBody(pool_id=pool_id, replica_id=replica_id) for pool_id, replica_id in present]
+            chosen, [ReplicaKeyBody(pool_id=pool_id, replica_id=replica_id) for pool_id, replica_id in present]
         )
         return self._last_report
 
@@ -78,18 +84,22 @@ class PoolReporter:
         if pool_report.seats is None:
             return
         for pool in pool_report.pools:
-            seat = _seat(pool)
-            if self._waiting.get(seat) == pool:
-                del self._waiting[seat]
-            self._acknowledged.pop(seat, None)
-            self._acknowledged[seat] = pool
+            replica_key = _replica_key(pool)
+            if self._waiting.get(replica_key) == pool:
+                del self._waiting[replica_key]
+            self._acknowledged.pop(replica_key, None)
+            self._acknowledged[replica_key] = pool
         if lacks_pools and not self._waiting:
             # The coordinator has only the descriptions of this report, and has forgotten the earlier ones.
-            described = {_seat(pool) for pool in pool_report.pools}
-            self._waiting = {seat: pool for seat, pool in self._acknowledged.items() if seat not in described}
-            self._acknowledged = {seat: pool for seat, pool in self._acknowledged.items() if seat in described}
+            described = {_replica_key(pool) for pool in pool_report.pools}
+            self._waiting = {
+                replica_key: pool for replica_key, pool in self._acknowledged.items() if replica_key not in described
+            }
+            self._acknowledged = {
+                replica_key: pool for replica_key, pool in self._acknowledged.items() if replica_key in described
+            }
 
-    def _refuse(self, sizes: dict[Seat, int]) -> None:
+    def _refuse(self, sizes: dict[ReplicaKey, int]) -> None:
         for pool_id, replica_id in sorted(set(sizes) - self._refused):
             self._remark(
                 f"replica {replica_id} of pool {pool_id} cannot be reported, so it gets no work: its description has "
@@ -99,5 +109,5 @@ class PoolReporter:
         self._refused = frozenset(sizes)
 
 
-def _seat(pool: PoolBody) -> Seat:
+def _replica_key(pool: PoolBody) -> ReplicaKey:
     return pool.pool_id, pool.replica_id or DEFAULT_REPLICA_ID

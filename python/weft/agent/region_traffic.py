@@ -1,4 +1,4 @@
-"""Chooses the regions whose traffic a heartbeat reports, because a node may hold more than a heartbeat has room for."""
+"""Chooses the regions whose traffic a heartbeat reports, because a node may hold more than fit into one."""
 
 from collections.abc import Mapping
 from typing import Final

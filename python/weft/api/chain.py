@@ -85,7 +85,7 @@ CHAIN: Final[tuple[Route, ...]] = (
         body=ChainPoll,
         reply=MemberState,
         errors=(errors.ChainNotFound,),
-        always_has_room=True,
+        always_has_space=True,
     ),
     Route(
         operation="complain_of_writer",

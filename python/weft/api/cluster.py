@@ -14,7 +14,7 @@ from weft.api.route import WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.commands import FoundCluster
 from weft.model.errors import BadAddress
-from weft.model.ids import NodeId, spell_incarnation, spell_node_id
+from weft.model.ids import NodeId, format_incarnation, format_node_id
 from weft.model.node import Machine, Node, NodeStatus
 from weft.model.spilling import describe_obstacle
 
@@ -227,7 +227,7 @@ def member_to_body(
     lending = Lending.of_counters(counters)
     machine = node.machine or _UNDESCRIBED
     return MemberBody(
-        node_id=spell_node_id(node.node_id),
+        node_id=format_node_id(node.node_id),
         hostname=machine.hostname or (node.engines.machine_id if node.engines is not None else ""),
         ip_address=machine.ip_address,
         cpu_count=node.cpu_count,
@@ -235,7 +235,7 @@ def member_to_body(
         status=_SPELLING_OF[status],
         lend_bytes=node.lend_bytes,
         free_bytes=node.free_bytes,
-        incarnation=spell_incarnation(node.incarnation) if node.incarnation is not None else None,
+        incarnation=format_incarnation(node.incarnation) if node.incarnation is not None else None,
         last_beat_ms_ago=last_beat_ms_ago,
         peers=cast("list[PeerInfo]", peers),
         trouble=trouble,
@@ -254,7 +254,7 @@ def peer_to_body(peer: PeerReport) -> PeerInfo:
     """Convert a peer report to the cluster API's JSON."""
     # Field by field, because this runs 16 times for each heartbeat.
     return PeerInfo(
-        node_id=spell_node_id(NodeId(peer.node_id)),
+        node_id=format_node_id(NodeId(peer.node_id)),
         transport=peer.transport,
         tls=peer.tls,
         rtt_us=peer.rtt_us,

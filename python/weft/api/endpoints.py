@@ -18,8 +18,8 @@ from weft.model.endpoint import (
     EndpointHalf,
     RdmaHalf,
     TcpHalf,
+    format_gid,
     parse_gid,
-    spell_gid,
 )
 from weft.model.errors import InvalidField
 from weft.model.ids import NodeId
@@ -95,7 +95,7 @@ def endpoint_to_body(endpoint: Endpoint) -> EndpointInfo:
         tcp_port=tcp.port if tcp is not None else None,
         rdma_qpn=rdma.queue_pair if rdma is not None else None,
         rdma_lid=rdma.lid if rdma is not None else None,
-        rdma_gid=spell_gid(rdma.gid) if rdma is not None else None,
+        rdma_gid=format_gid(rdma.gid) if rdma is not None else None,
         rdma_psn=rdma.packet_sequence if rdma is not None else None,
         version=endpoint.version,
     )

@@ -15,7 +15,7 @@ from weft.api.fields import Count, Name, NodeIdText, PositiveCount, Text, copy_f
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.commands import DescribeNode
-from weft.model.engine_pool import DEFAULT_REPLICA_ID, GPUS_MAX, MODELS_MAX, POOLS_MAX, PoolSnapshot, Seat
+from weft.model.engine_pool import DEFAULT_REPLICA_ID, GPUS_MAX, MODELS_MAX, POOLS_MAX, PoolSnapshot, ReplicaKey
 from weft.model.errors import InvalidField
 from weft.model.ids import parse_node_id
 from weft.model.node import Capabilities, EngineHost, Gpu, Node, NodeStatus
@@ -188,7 +188,7 @@ def pool_node_to_body(
     status: NodeStatus,
     silence_ms: int | None,
     now_ms: int,
-    pools: Mapping[Seat, PoolSnapshot],
+    pools: Mapping[ReplicaKey, PoolSnapshot],
     bindings: Sequence[BindingInfo],
 ) -> PoolNodeInfo:
     """Convert a node, with its last reported pools, to the node API's JSON."""
@@ -205,7 +205,7 @@ def pool_node_to_body(
         last_heartbeat_ms=None if silence_ms is None else now_ms - silence_ms,
         version=engines.version if engines is not None else None,
         last_heartbeat_age_ms=silence_ms,
-        pool_status=[pool_to_body(pools[seat]) for seat in sorted(pools)],
+        pool_status=[pool_to_body(pools[replica_key]) for replica_key in sorted(pools)],
         bindings=list(bindings),
     )
 
@@ -284,7 +284,7 @@ ENGINE_NODES: Final[tuple[Route, ...]] = (
         family=Family.POOLS,
         body=HeartbeatBody,
         reply=HeartbeatReply,
-        always_has_room=True,
+        always_has_space=True,
         cloud_only=True,
         errors=(errors.CloudProfileOff, *NODE_ERRORS, errors.BeatReplayed, *WRITE_ERRORS),
     ),

@@ -9,7 +9,7 @@ from msgspec import Meta
 from weft.api.route import Route
 from weft.model import errors
 from weft.model.events import Event
-from weft.model.ids import parse_incarnation, spell_incarnation
+from weft.model.ids import format_incarnation, parse_incarnation
 from weft.model.patterns import exact
 
 WATCH_QUIET_MS: Final = 15_000
@@ -53,14 +53,14 @@ def encode_event(info: EventInfo) -> bytes:
     plain = _encode(info)
     if _IS_THERE not in plain:
         return plain
-    return _encode(_respelt(msgspec.to_builtins(info), spell_incarnation))
+    return _encode(_reformatted(msgspec.to_builtins(info), format_incarnation))
 
 
 def decode_event(raw: bytes) -> EventInfo:
     """Decode an event. Raises `msgspec.MsgspecError` or `InvalidField`."""
     if _IS_THERE not in raw:
         return msgspec.json.decode(raw, type=EventInfo)
-    return msgspec.convert(_respelt(msgspec.json.decode(raw), _number_of), EventInfo)
+    return msgspec.convert(_reformatted(msgspec.json.decode(raw), _number_of), EventInfo)
 
 
 def _number_of(spelt: Any) -> Any:
@@ -68,15 +68,15 @@ def _number_of(spelt: Any) -> Any:
     return parse_incarnation(spelt) if isinstance(spelt, str) else spelt
 
 
-def _respelt(value: Any, spell: Callable[[Any], Any]) -> Any:
+def _reformatted(value: Any, convert: Callable[[Any], Any]) -> Any:
     """A copy of a JSON tree with every incarnation converted."""
     if isinstance(value, dict):
         return {
-            name: spell(inner) if name == _INCARNATION and inner is not None else _respelt(inner, spell)
+            name: convert(inner) if name == _INCARNATION and inner is not None else _reformatted(inner, convert)
             for name, inner in value.items()
         }
     if isinstance(value, list | tuple):
-        return [_respelt(inner, spell) for inner in value]
+        return [_reformatted(inner, convert) for inner in value]
     return value
 
 

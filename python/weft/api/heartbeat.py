@@ -126,7 +126,7 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     findings: Annotated[list[FindingReport], Meta(max_length=OBJECT_REPORTS_MAX)] = []
 
 
-class SeatBody(msgspec.Struct, frozen=True, kw_only=True):
+class ReplicaKeyBody(msgspec.Struct, frozen=True, kw_only=True):
     """A replica of an engine pool, by name."""
 
     pool_id: PoolIdText
@@ -198,7 +198,7 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     lend_bytes: Count | None = None
     draining: bool = False
     pools: Annotated[list[PoolBody], Meta(max_length=POOLS_MAX)] | None = None
-    seats: Annotated[list[SeatBody], Meta(max_length=POOLS_MAX)] | None = None
+    seats: Annotated[list[ReplicaKeyBody], Meta(max_length=POOLS_MAX)] | None = None
     reserved_bytes: Count = 0
     extents: Annotated[list[ExtentReport], Meta(max_length=EXTENTS_REPORTED_MAX)] = []
     peers: Annotated[list[PeerReport], Meta(max_length=REPORT_COUNT_MAX)] = []
@@ -328,7 +328,7 @@ HEARTBEAT: Final[tuple[Route, ...]] = (
         summary="A node's heartbeat. Returns immediately if the node's target has changed, otherwise after wait_ms.",
         body=BeatBody,
         reads=HeardBeat,
-        always_has_room=True,
+        always_has_space=True,
         body_bytes_max=HEARTBEAT_BYTES_MAX,
         reply=BeatReply,
         errors=(*NODE_ERRORS, errors.IncarnationRetired, errors.NodeBanned, *WRITE_ERRORS),

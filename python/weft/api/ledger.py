@@ -196,7 +196,7 @@ class PendingLines(msgspec.Struct, frozen=True, kw_only=True):
 CONSISTENCY_MS_MAX: Final = 10_000
 """After this time, a consistency report is returned incomplete and says so."""
 _BLOB_BODY_BYTES_MAX: Final = 2 * LAYER_BLOB_BYTES_MAX + KIB
-"""Two hex digits per byte, and room for the rest of the JSON."""
+"""Two hex digits per byte, and space for the rest of the JSON."""
 LEDGER: Final[tuple[Route, ...]] = (
     Route(
         operation="post_blob",

@@ -107,7 +107,7 @@ class JobBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """The needs of a job, and how to choose among the suitable engine pools.
 
     `devices` are names or numbers of devices that the pool must run on. `session` keeps the jobs of one conversation on
-    one node while it has room. Without a `strategy`, the coordinator's default is used. If no slot is free, the job
+    one node while it has space. Without a `strategy`, the coordinator's default is used. If no slot is free, the job
     waits for one for up to `wait_ms`, interactive jobs before batch jobs. With `lease_ms`, the job holds its slot
     until it is released or the lease expires; otherwise only until the node's next report.
     """

@@ -22,7 +22,7 @@ from weft.api.route import REGION_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.array import PRINTABLE, ArrayDescription
 from weft.model.attachment import Attachment
-from weft.model.ids import AttachmentId, NodeId, spell_incarnation
+from weft.model.ids import AttachmentId, NodeId, format_incarnation
 from weft.model.patterns import described
 from weft.model.region import REGION_REPLICAS_MAX, Extent, ExtentHeat, Region, Replica
 from weft.model.stripes import REGION_LENDERS_MAX, STRIPE_BYTES
@@ -350,7 +350,7 @@ def _extent_info(region: Region, extent: Extent, heat: ExtentHeat | None) -> Ext
 
 
 def _replica_info(replica: Replica) -> ReplicaInfo:
-    return ReplicaInfo(node_id=replica.node_id, incarnation=spell_incarnation(replica.incarnation))
+    return ReplicaInfo(node_id=replica.node_id, incarnation=format_incarnation(replica.incarnation))
 
 
 def _attachment_info(attachment: Attachment, reported: FaultsBody | None) -> AttachmentInfo:

@@ -29,7 +29,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     cloud_only       the route exists only in the cloud profile, and otherwise refuses every request at once
     takes_ms         how much longer than other requests it may take
     reads            the type that the body is decoded as, if the handler decodes some of it later
-    always_has_room  the route is not subject to the limit on concurrent requests
+    always_has_space  the route is not subject to the limit on concurrent requests
     may_write        a GET that can append to the log
     """
 
@@ -51,7 +51,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     cloud_only: bool = False
     takes_ms: int = 0
     reads: type | None = None
-    always_has_room: bool = False
+    always_has_space: bool = False
     may_write: bool = False
 
     @property

@@ -12,7 +12,7 @@ from weft.api.chain import complaint_message
 from weft.cli.failure import failures_as_sentences
 from weft.client import Client
 from weft.config.addresses import check_host
-from weft.config.chain import spell_member, stored_chain
+from weft.config.chain import format_member, stored_chain
 from weft.config.machine_key import open_machine_key, read_machine_key
 from weft.dataplane.own_address import own_address
 from weft.machine.chain_member import run_offline
@@ -47,7 +47,7 @@ def key(host: str | None, port: int | None, engine_port: int) -> None:
         settings = config.read_machine(directory) or config.MachineSettings()
         host = host or settings.host or own_address() or socket.gethostname()
         check_host(host, "--host")
-        click.echo(spell_member(machine_key.public.hex(), host, port or settings.port, engine_port))
+        click.echo(format_member(machine_key.public.hex(), host, port or settings.port, engine_port))
 
 
 @chain.command()

@@ -15,7 +15,7 @@ from weft.model.errors import WeftError
 
 Source = Callable[[Cluster, str], Iterable[str]]
 
-_PATIENCE_S: Final = 0.5
+_TIMEOUT_S: Final = 0.5
 _OFFERED_MAX: Final = 200
 """Shells ask before they show more than about a hundred words."""
 
@@ -66,7 +66,7 @@ class _Known(click.ParamType):  # type: ignore[type-arg]  # Generic only in rece
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:  # noqa: ARG002
         """The values that begin like this."""
         try:
-            with connect(ctx.params.get("coordinator"), timeout=_PATIENCE_S) as cluster:
+            with connect(ctx.params.get("coordinator"), timeout=_TIMEOUT_S) as cluster:
                 matching = (one for one in self._source(cluster, incomplete) if one.startswith(incomplete))
                 return [CompletionItem(one) for one in islice(matching, _OFFERED_MAX)]
         except WeftError:

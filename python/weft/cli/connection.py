@@ -12,7 +12,7 @@ from click.exceptions import Exit
 from weft.cli.failure import failures_as_sentences
 from weft.client import Client, Cluster
 from weft.client import connect as connect_to
-from weft.client.connection.command_timeout import PATIENCE_S, patience_for
+from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.model.errors import ClusterNotFound, NodeNotFound
 from weft.model.region import REGION_REPLICAS_MAX
 from weft.model.url_redaction import redact
@@ -71,11 +71,11 @@ def end_without_nodes(cluster: Cluster) -> Iterator[None]:
 
 
 @contextmanager
-def connect(coordinator: str | None, patience_s: float = PATIENCE_S) -> Iterator[Cluster]:
+def connect(coordinator: str | None, timeout_s: float = TIMEOUT_S) -> Iterator[Cluster]:
     """A connection to the cluster. Errors inside end the command with a sentence."""
     with (
         failures_as_sentences(),
-        connect_to(coordinator, timeout=max(patience_s, patience_for(coordinator))) as cluster,
+        connect_to(coordinator, timeout=max(timeout_s, timeout_for(coordinator))) as cluster,
     ):
         yield cluster
 

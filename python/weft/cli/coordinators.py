@@ -7,7 +7,7 @@ from weft.api.cluster import HealthBody
 from weft.client import Client, Cluster, OverviewPart
 from weft.model.errors import WeftError
 
-_PATIENCE_S = 1.0
+_TIMEOUT_S = 1.0
 _OVERVIEWS_MAX = 8
 """The writer delays each response while it probes its journal, and this many outlast the probe."""
 
@@ -25,7 +25,7 @@ def writer_url(cluster: Cluster, health: HealthBody) -> str:
 
 def role_at(url: str) -> str | None:
     """The role of the coordinator at exactly this URL; None if it does not respond."""
-    with suppress(WeftError), Client(url, timeout=_PATIENCE_S) as client:
+    with suppress(WeftError), Client(url, timeout=_TIMEOUT_S) as client:
         return client.show_health().role
     return None
 

@@ -17,7 +17,7 @@ from weft.cli.connection import end_without_nodes, with_cluster
 from weft.cli.coordinators import writer_url
 from weft.cli.protection import describe_protection
 from weft.client import Cluster
-from weft.client.connection.command_timeout import PATIENCE_S
+from weft.client.connection.command_timeout import TIMEOUT_S
 from weft.config.encryption import restored_on_failure
 from weft.runtime.command_failed import CommandFailed
 
@@ -57,7 +57,7 @@ def _switch_coordinator(cluster: Cluster, setting: str) -> None:
     with closing(SyncHttpxHttp(cluster.url)) as http:
 
         def announced(header: str = ENCRYPTION_HEADER) -> str | None:
-            return http.send(structs.replace(PROBE, is_pinned=True), PATIENCE_S).headers.get(header)
+            return http.send(structs.replace(PROBE, is_pinned=True), TIMEOUT_S).headers.get(header)
 
         if announced(ROLE_HEADER) == CoordinatorRole.FOLLOWER:
             writer = (announced(COORDINATORS_HEADER) or "").partition(" ")[0]

@@ -10,7 +10,7 @@ from typing import Final
 import click
 
 from weft import config
-from weft.api.client.coordinator_api import PATIENCE_S
+from weft.api.client.coordinator_api import TIMEOUT_S
 from weft.cli.connection import connect, coordinator_option
 from weft.cli.datasets import cache_option, immutable_option, ttl_option
 from weft.cli.failure import failures_as_sentences
@@ -80,7 +80,7 @@ def mount(
             signal.signal(number, end)
         if source is None:
             # Programs that use the files wait as long as those that use the library.
-            cluster = stack.enter_context(connect(coordinator, PATIENCE_S))
+            cluster = stack.enter_context(connect(coordinator, TIMEOUT_S))
             mounted = stack.enter_context(show_files(cluster, folder, name, allow_other=allow_other))
         else:
             with source_errors(source):

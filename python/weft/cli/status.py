@@ -40,7 +40,7 @@ from weft.client import (
     UserOverview,
 )
 from weft.config import join_address
-from weft.dataplane.transport_selection import spell
+from weft.dataplane.transport_selection import format_transport
 from weft.model.errors import ChainNotFound, ClusterNotFound, Failed, Unavailable
 from weft.model.sizes import format_size
 from weft.model.wording import format_count
@@ -220,7 +220,7 @@ def _peer_table(shown: Status) -> Table:
     table = new_table("from", "to", "transport", ">round trip", "distance", "transferred")
     for member in shown.cluster.members:
         for peer in member.peers:
-            how, round_trip = spell(peer.transport, tls=peer.tls), f"{peer.rtt_us:.0f} us"
+            how, round_trip = format_transport(peer.transport, tls=peer.tls), f"{peer.rtt_us:.0f} us"
             table.add_row(str(member.node_id), str(peer.node_id), how, round_trip, peer.tier, _moved(peer))
     return table
 

@@ -27,7 +27,7 @@ from weft.client import (
     ReceiptsOverview,
     RegionOverview,
 )
-from weft.client.connection.command_timeout import PATIENCE_S
+from weft.client.connection.command_timeout import TIMEOUT_S
 from weft.jobs.diagnostics.stalls import STALLED_PART_MIN
 from weft.model.errors import WeftError
 from weft.model.region import GUEST_PREFIX
@@ -61,7 +61,7 @@ _HEADINGS: Final = 8
 @json_option
 def top(client: Client, as_json: bool) -> None:
     """Monitor machines, jobs, regions and traffic. Press q or Ctrl-C to exit."""
-    shown: OverviewPart = client.call("show_overview", timeout=PATIENCE_S)
+    shown: OverviewPart = client.call("show_overview", timeout=TIMEOUT_S)
     if as_json:
         print_json(shown)
         return
@@ -77,7 +77,7 @@ def top(client: Client, as_json: bool) -> None:
             try:
                 if is_pressed(b"qQ", _EVERY_S):
                     return
-                shown, trouble = client.call("show_overview", timeout=PATIENCE_S), ""
+                shown, trouble = client.call("show_overview", timeout=TIMEOUT_S), ""
             except KeyboardInterrupt:
                 return
             except WeftError as error:
@@ -94,16 +94,16 @@ def draw(shown: OverviewPart, *, lines: int, columns: int = 80, trouble: str = "
     guests, compressed = _guests(regions), _compressed(regions)
     alerts = [trouble] * bool(trouble) + [headline(cluster.troubles)] * bool(cluster.troubles)
     alerts += map(failed_job_words, (shown.failed_jobs or [])[:_TROUBLES_MAX])
-    room = max(3, lines - _HEADINGS - len(alerts) - (guests is not None) - (compressed is not None))
-    lending = _lending(nodes)[: room // _LENDING_PART]
-    room -= len(lending)
-    job_lines = min(len(jobs), max(1, room // 3))
-    room -= job_lines + bool(jobs)
-    caches = (shown.caches or [])[: room // _LENDING_PART]
-    room -= len(caches) + bool(caches)
-    region_lines = min(len(regions), room // 3)
-    log_lines = min(len(shown.log or []), room // 3)
-    node_lines = max(1, room - region_lines - log_lines)
+    space = max(3, lines - _HEADINGS - len(alerts) - (guests is not None) - (compressed is not None))
+    lending = _lending(nodes)[: space // _LENDING_PART]
+    space -= len(lending)
+    job_lines = min(len(jobs), max(1, space // 3))
+    space -= job_lines + bool(jobs)
+    caches = (shown.caches or [])[: space // _LENDING_PART]
+    space -= len(caches) + bool(caches)
+    region_lines = min(len(regions), space // 3)
+    log_lines = min(len(shown.log or []), space // 3)
+    node_lines = max(1, space - region_lines - log_lines)
     traffic = {one.id: one.bytes_per_s for one in shown.busy or []}
     parts: list[RenderableType] = [Text(one, style="bold red", overflow="ellipsis", no_wrap=True) for one in alerts]
     parts.append(_totals(cluster))
@@ -259,9 +259,9 @@ def _compressed(regions: list[RegionOverview]) -> Text | None:
     if not compressed_bytes:
         return None
     memory_bytes = sum(region.compressed_memory_bytes for region in regions)
-    plain_bytes = max(0, sum(region.local_bytes for region in regions) - memory_bytes)
+    uncompressed_bytes = max(0, sum(region.local_bytes for region in regions) - memory_bytes)
     return Text(
-        f"attached: {format_size(plain_bytes)} uncompressed, {format_size(compressed_bytes)} compressed "
+        f"attached: {format_size(uncompressed_bytes)} uncompressed, {format_size(compressed_bytes)} compressed "
         f"(saves {format_size(max(0, compressed_bytes - memory_bytes))}), "
         f"{format_size(sum(region.away_bytes for region in regions))} remote",
         overflow="ellipsis",

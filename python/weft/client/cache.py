@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 Keys = Sequence[str | bytes]
 
-PATIENCE_MS: Final = 100
+TIMEOUT_MS: Final = 100
 """How long a lender may take to begin an answer. A miss after a longer wait is worse than no cache."""
 
 
@@ -48,11 +48,11 @@ class Cache(Closeable):
     array, and are sent and received without an intermediate copy.
     """
 
-    def __init__(self, session: Session, name: str, size: int | str | None, patience_ms: int) -> None:
-        if patience_ms < 1:
-            raise BadArgument(f"the timeout must be at least 1 ms, not {patience_ms} ms")
-        self._session, self._patience_ms = session, patience_ms
-        self._link = CacheLink(session, name, None if size is None else parse_size(size), patience_ms)
+    def __init__(self, session: Session, name: str, size: int | str | None, timeout_ms: int) -> None:
+        if timeout_ms < 1:
+            raise BadArgument(f"the timeout must be at least 1 ms, not {timeout_ms} ms")
+        self._session, self._timeout_ms = session, timeout_ms
+        self._link = CacheLink(session, name, None if size is None else parse_size(size), timeout_ms)
 
     @property
     def name(self) -> str:
@@ -237,7 +237,7 @@ class Cache(Closeable):
         self._link.inherit()
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Cache, (self._session, self.name, self._link.pending_size_bytes, self._patience_ms)
+        return Cache, (self._session, self.name, self._link.pending_size_bytes, self._timeout_ms)
 
     def __repr__(self) -> str:
         return f"<Cache {self.name!r}, {'closed' if self._link.is_closed else f'on {self._link.lender_count} lenders'}>"

@@ -41,12 +41,12 @@ class CacheLink:
     Raises only errors that waiting does not fix, such as a bad name or token.
     """
 
-    def __init__(self, session: Session, name: str, size_bytes: int | None, patience_ms: int) -> None:
+    def __init__(self, session: Session, name: str, size_bytes: int | None, timeout_ms: int) -> None:
         self.name = parse_region_name(name, noun="cache")
         self.pending_size_bytes = size_bytes
         """The size that the coordinator has yet to be told."""
         self.is_closed = False
-        self._session, self._patience_ms = session, patience_ms
+        self._session, self._timeout_ms = session, timeout_ms
         self._is_defined = False
         self._info: CacheInfo | None = None
         self._asked_at_s = self._epoch_began_s = 0.0
@@ -113,7 +113,7 @@ class CacheLink:
             name=self._session.holder,
             incarnation=secrets.randbits(63) + 1,
             congestion=transport_settings()[0],
-            patience_ms=self._patience_ms,
+            timeout_ms=self._timeout_ms,
         )
         if info is not None:
             self._set_lenders(client, info)
@@ -143,19 +143,19 @@ class CacheLink:
         for refresher in self._refreshers:
             refresher.start()
 
-    def _learn(self, patience_s: float | None) -> None:
+    def _learn(self, timeout_s: float | None) -> None:
         """Ask the coordinator for the lenders. One thread at a time, so that no older answer replaces a newer one."""
         ask, coordinator = self._session.ask, self._session.coordinator
         with self._lock:
             asked_at_s = time.monotonic()
             if self._is_defined:
-                info = ask(coordinator.cache(self.name, patience_s))
+                info = ask(coordinator.cache(self.name, timeout_s))
             else:
-                info = ask(coordinator.define_cache(self.name, self.pending_size_bytes, patience_s))
+                info = ask(coordinator.define_cache(self.name, self.pending_size_bytes, timeout_s))
                 self._is_defined, self.pending_size_bytes = True, None
             # A cache with another id may belong to a cluster that was founded anew.
             if self._info is None or info.cache_id != self._info.cache_id:
-                cluster_id = bytes.fromhex(ask(coordinator.cluster(patience_s, members=False)).cluster_id)
+                cluster_id = bytes.fromhex(ask(coordinator.cluster(timeout_s, members=False)).cluster_id)
                 if cluster_id != self._cluster_id or self._info is None:
                     self._cluster_id = cluster_id
                     self._client = self._new_client()

@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, overload
 
 from weft import config
 from weft.api.caches import CacheSummary
-from weft.api.client.coordinator_api import PATIENCE_S
+from weft.api.client.coordinator_api import TIMEOUT_S
 from weft.api.client.followed_keyring import FollowedKeyring
 from weft.api.client.http import SyncHttpxHttp
 from weft.api.client.remembered_url import RememberedUrlHttp
@@ -22,7 +22,7 @@ from weft.api.cluster import ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointList
 from weft.api.names import NameInfo
 from weft.api.regions import RegionInfo, RegionList
-from weft.client.cache import PATIENCE_MS, Cache
+from weft.client.cache import TIMEOUT_MS, Cache
 from weft.client.connection.given_credentials import hide_secret, hide_token
 from weft.client.connection.pickled_address import Origin, origin_of, url_from
 from weft.client.connection.security import configure_tls, current_secret, secret_bytes
@@ -31,7 +31,7 @@ from weft.client.objects.object_transfers import Objects
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.more_replicas import with_replicas
 from weft.client.regions.region import Region
-from weft.client.regions.temporary_regions import with_room
+from weft.client.regions.temporary_regions import with_space
 from weft.client.transfers.member import Member, join
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.model.durations import milliseconds_of, seconds_of
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from weft.client.sharing.shared_value import SharedValue
 
 
-_DISPLAY_PATIENCE_S: Final = 2.0
+_DISPLAY_TIMEOUT_S: Final = 2.0
 """How long a notebook waits for the table of a cluster, before it shows only the address."""
 
 
@@ -88,7 +88,7 @@ def connect(
     ...     "features" in cluster
     False
     """
-    patience_s = seconds_of(timeout, PATIENCE_S, "timeout")
+    timeout_s = seconds_of(timeout, TIMEOUT_S, "timeout")
     if (outage_timeout_s := seconds_of(outage_timeout, 0.0, "outage_timeout")) > OUTAGE_TIMEOUT_S_MAX:
         raise BadArgument(f"outage_timeout must be at most {OUTAGE_TIMEOUT_S_MAX}: leases expire in a longer outage")
     raise_open_files_limit()
@@ -106,10 +106,10 @@ def connect(
         secret=key,
         token=tokens.current,
         holder=holder or None,
-        patience_s=patience_s,
+        timeout_s=timeout_s,
         outage_timeout_s=outage_timeout_s,
     )
-    cluster._given = (holder or None, hide_token(token), patience_s)  # noqa: SLF001 - this is its constructor.
+    cluster._given = (holder or None, hide_token(token), timeout_s)  # noqa: SLF001 - this is its constructor.
     hide_secret(key)  # For the pickles that a forked child loads.
     return cluster
 
@@ -117,8 +117,8 @@ def connect(
 class Cluster(Session):
     """A connection to a cluster, returned by `connect`. Thread-safe, and a context manager."""
 
-    _given: tuple[str | None, str | None, float] = (None, None, PATIENCE_S)
-    """The holder, token and patience that the program passed to `connect`."""
+    _given: tuple[str | None, str | None, float] = (None, None, TIMEOUT_S)
+    """The holder, token and timeout that the program passed to `connect`."""
 
     @cached_property
     def objects(self) -> Objects:
@@ -412,7 +412,7 @@ class Cluster(Session):
         ...     cache.write("answer", b"42", ttl=600), cache.read("answer"), cache.read("question")
         (True, bytearray(b'42'), None)
         """
-        return Cache(self, name, size, milliseconds_of(timeout, PATIENCE_MS, "timeout"))
+        return Cache(self, name, size, milliseconds_of(timeout, TIMEOUT_MS, "timeout"))
 
     def caches(self) -> list[CacheSummary]:
         """List the caches, with statistics as of each lender's last heartbeat."""
@@ -459,7 +459,7 @@ class Cluster(Session):
                 )
             )
 
-        info = with_room(self, find_or_plan)
+        info = with_space(self, find_or_plan)
         if temporary and not info.temporary:
             raise BadArgument(f"region {name!r} exists and is not temporary; omit `temporary`, or choose another name")
         return Region(self, with_replicas(self, info, replicas))
@@ -566,7 +566,7 @@ class Cluster(Session):
         from weft.client.named_data import as_html
 
         try:
-            return as_html(redact(self._url), self.ask(self.coordinator.regions(_DISPLAY_PATIENCE_S)))
+            return as_html(redact(self._url), self.ask(self.coordinator.regions(_DISPLAY_TIMEOUT_S)))
         except WeftError:
             return None
 
@@ -582,7 +582,7 @@ def _reconnect(
     secret: bytes | None,
     holder: str | None,
     token: str | None = None,
-    patience_s: float = PATIENCE_S,
+    timeout_s: float = TIMEOUT_S,
     origin: Origin | None = None,
 ) -> Cluster:
     """Connect in the process that unpickles the cluster. Pickles of earlier versions have three arguments."""
@@ -590,4 +590,4 @@ def _reconnect(
         holder = None  # Earlier versions pickled the default name too.
     first, *others = config.coordinator_urls(os.environ, url)
     url = ",".join([first if origin is None else url_from(origin, first), *others])
-    return connect(url, secret=current_secret(secret), token=token, holder=holder, timeout=patience_s)
+    return connect(url, secret=current_secret(secret), token=token, holder=holder, timeout=timeout_s)

@@ -14,7 +14,7 @@ from weft.api.client.coordinator_api import addresses
 from weft.client.cluster import Cluster
 from weft.dataplane.endpoint import Advert, Peer
 from weft.dataplane.tls import uses_tls
-from weft.dataplane.transport_selection import spell
+from weft.dataplane.transport_selection import format_transport
 from weft.model.constants import MIB
 from weft.model.errors import CapacityExceeded, NodeNotFound, NodeUnavailable, ObjectCorrupt, WeftError
 
@@ -106,7 +106,7 @@ class TransferBenchmark:
     def _carriers(self, before: Mapping[str, int]) -> str:
         """The transports that moved bytes since `before`, as shown to people."""
         moved = [name for name, count in self._peer.moved_bytes.items() if count > before.get(name, 0)]
-        return ", ".join(spell(name, tls=uses_tls()) for name in moved)
+        return ", ".join(format_transport(name, tls=uses_tls()) for name in moved)
 
     def _fill(self, size_bytes: int, places: int) -> None:
         for place in range(places):

@@ -87,7 +87,7 @@ def write_chain(path: Path, chain: Chain) -> None:
     replace_private_file(path, content)
 
 
-def spell_member(key: str, host: str, port: int, engine_port: int) -> str:
+def format_member(key: str, host: str, port: int, engine_port: int) -> str:
     """What `parse_member` reads, without the default ports."""
     address = join_address(host, port).removesuffix(f":{COORDINATOR_PORT}")
     return f"{key}@{address}" + ("" if engine_port == ENGINE_PORT else f",{engine_port}")

@@ -14,7 +14,7 @@ from weft.api.server import CrossOriginGuard, Gate, Handler, Service, build_app
 from weft.api.server.asgi import ASGIApp
 from weft.coordinator.chain.backend import ChainBackend, ChainPorts
 from weft.coordinator.chain.member import Member
-from weft.coordinator.chain.requests import spell_secret
+from weft.coordinator.chain.requests import format_secret
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
 from weft.coordinator.handlers.arrays import ArrayHandlers
@@ -208,7 +208,7 @@ class Coordinator:
             self._random,
             silent=lambda: self._beats.silent(),
             name=self._options.name,
-            secret_id=lambda: spell_secret(serial_of(self.keys.keyring.newest), secret_id(self.keys.keyring.newest)),
+            secret_id=lambda: format_secret(serial_of(self.keys.keyring.newest), secret_id(self.keys.keyring.newest)),
         )
         return backend, Member(
             ports,

@@ -154,7 +154,7 @@ class Lender(Closeable):
     def spill_to(self, folder: Path) -> None:
         """Let later extents spill to the disk of this folder while the machine's programs need the memory.
 
-        They are served from there, and return to memory when there is room. Raises the system's error without threads.
+        They are served from there, and return to memory when there is space. Raises the system's error without threads.
         """
         self._server.spill_to(folder)
 

@@ -100,13 +100,13 @@ class Holder(Closeable):
             return False
         slot = _expect(answer, Granted)
         with self._transfer(slot), self._keep_alive(slot) as while_busy:
-            room = Advert(slot.advert)
+            space = Advert(slot.advert)
             buffer = memoryview(bytearray(min(size_bytes, CHUNK_BYTES)))
             for index in range(chunk_count(size_bytes)):
                 chunk = buffer[: chunk_size(size_bytes, index)]
                 with while_busy():
                     source.read_chunk(index, chunk)
-                    self._pace.move(chunk, lambda piece, offset: self._peer.write_now(room, piece, offset=offset))
+                    self._pace.move(chunk, lambda piece, offset: self._peer.write_now(space, piece, offset=offset))
                 digest = hashlib.sha256(chunk).digest()
                 self._ask_done(Chunk(transfer_id=slot.transfer_id, index=index, digest=digest))
             _expect(self._ask(Commit(transfer_id=slot.transfer_id), timeout_ms=store_ms_max(size_bytes)), Succeeded)

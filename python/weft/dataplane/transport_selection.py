@@ -70,10 +70,10 @@ class Choice(Struct, frozen=True, kw_only=True):
         return tuple(f"{one.transport} not used with {self.peer}: {one.reason}" for one in self.rejected)
 
     def __str__(self) -> str:
-        return "; ".join((f"{self.peer} is reached by {spell(self.transport, tls=self.tls)}", *self.reasons))
+        return "; ".join((f"{self.peer} is reached by {format_transport(self.transport, tls=self.tls)}", *self.reasons))
 
 
-def spell(transport: str, *, tls: bool) -> str:
+def format_transport(transport: str, *, tls: bool) -> str:
     """A transport's name for people. Only TCP can be encrypted."""
     return f"{transport} with tls" if tls and transport == "tcp" else transport
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from weft.jobs.process_memory import read_process_file
 
 _CPU_WEIGHT: Final = 4
-"""Processes that use a quarter of a CPU never run out of patience. A polling loop or an idle server uses less."""
+"""Processes that use a quarter of a CPU never run out of timeout. A polling loop or an idle server uses less."""
 _WORKING_BYTES_PER_S: Final = 256 << 10
 """Nor do processes that read and write this much, which is far more than a log or a heartbeat."""
 _STEP_S_MAX: Final = 0.5
@@ -33,7 +33,7 @@ class _Thread(NamedTuple):
     """Below the folder of its process in /proc."""
 
 
-class Patience:
+class IdleTimeout:
     """A time that runs out while processes are idle, and that their work refills."""
 
     def __init__(self, idle_s: float) -> None:

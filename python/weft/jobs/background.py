@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
 from typing import Final
 
-from weft.jobs.activity import Patience, awaits_pipe_input, has_exited, is_stopped
+from weft.jobs.activity import IdleTimeout, awaits_pipe_input, has_exited, is_stopped
 from weft.jobs.messages import warn
 from weft.jobs.process_memory import read_process_file
 from weft.jobs.process_tree import children, descendants, reap_orphans
@@ -43,7 +43,7 @@ class Background:
     def __init__(self, program: int, helpers: Set[int], relay: SignalRelay, on_stop: Callable[[], None]) -> None:
         self._program: int | None = program
         self._helpers, self._relay, self._on_stop = helpers, relay, on_stop
-        self._settling = (0.0, Patience(_BRIEF_IDLE_S))
+        self._settling = (0.0, IdleTimeout(_BRIEF_IDLE_S))
         self._request: int | None = None
         """The signal that has ended the wait."""
         self._killed: dict[int, str] = {}
@@ -58,7 +58,7 @@ class Background:
     def has_settled(self, stopped_s: float) -> bool:
         """Whether the pager may stop, after the program did at that time: the others are stopped too, or idle."""
         if self._settling[0] != stopped_s:
-            self._settling = (stopped_s, Patience(_BRIEF_IDLE_S))
+            self._settling = (stopped_s, IdleTimeout(_BRIEF_IDLE_S))
         running = [process for process in self._processes() if not is_stopped(process)]
         return not running or self._settling[1].has_run_out(running) or time.monotonic() > stopped_s + _STOP_S
 
@@ -97,10 +97,10 @@ class Background:
 
     def _await_idle(self, idle_s: float, ends_s: float) -> bool:
         """Whether idle processes remain. False also at the deadline, and after a signal that ends the wait."""
-        patience, notice_s = Patience(idle_s), time.monotonic() + _NOTICE_S
+        timeout, notice_s = IdleTimeout(idle_s), time.monotonic() + _NOTICE_S
         while self._request is None and self._reap() and time.monotonic() < ends_s:
             began_s, processes = time.thread_time(), self._processes()
-            if patience.has_run_out(processes):
+            if timeout.has_run_out(processes):
                 return True
             if time.monotonic() > notice_s and (working := _names(processes)):
                 warn(f"the program has exited; waiting up to {_WORK_S:.0f} s for {_describe(working)}")

@@ -66,8 +66,8 @@ class JobSizes:
         Remote memory is reserved only when it is needed, so each task may use the whole pool.
         """
         capped = self.tasks.nodes or frozenset()
-        rooms = [min(size, self._spare_bytes) if node in capped else size for node, size in lent_bytes.items()]
-        pool_bytes = _capacity_bytes(rooms, replicas)
+        free_space = [min(size, self._spare_bytes) if node in capped else size for node, size in lent_bytes.items()]
+        pool_bytes = _capacity_bytes(free_space, replicas)
         has_pool = pool_bytes >= REMOTE_BYTES_MIN
         remote_bytes = parse_remote(remote) if remote is not None else pool_bytes if has_pool else 0
         sizes = Sizes(
@@ -112,9 +112,9 @@ def _local_bytes(usable_bytes: int, task_count: int, node: str) -> int:
     return local_bytes
 
 
-def _capacity_bytes(rooms: Sequence[int], replicas: int) -> int:
+def _capacity_bytes(free_space: Sequence[int], replicas: int) -> int:
     """How much fits on lenders of these sizes. Replicas need partners of their size, as in `region_placement.py`."""
-    if len(rooms) < replicas:
+    if len(free_space) < replicas:
         return 0
-    highest = sorted(rooms)[-replicas]
-    return sum(min(room, highest) for room in rooms) // replicas
+    highest = sorted(free_space)[-replicas]
+    return sum(min(space, highest) for space in free_space) // replicas

@@ -6,7 +6,7 @@ from typing import Final
 
 from weft import config
 from weft.client import connect
-from weft.client.connection.command_timeout import PATIENCE_S, patience_for
+from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import report_machine
 from weft.jobs.job_sizes import JobSizes
@@ -38,7 +38,7 @@ def plan(
     """
     if remote is not None and parse_size(remote) == 0:
         return None, plan_sizes_alone(local)
-    with connect(coordinator, timeout=patience_for(coordinator)) as cluster:
+    with connect(coordinator, timeout=timeout_for(coordinator)) as cluster:
         try:
             sizes = plan_sizes(cluster, local, remote, replicas)
             lack = describe_lack(cluster)
@@ -57,7 +57,7 @@ def plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int) 
     """The same with the pool of `weft job`."""
     if remote is not None and parse_size(remote) == 0:
         return None, planned.plan_alone()
-    with connect(url, timeout=PATIENCE_S) as cluster:
+    with connect(url, timeout=TIMEOUT_S) as cluster:
         members = cluster.describe().members
     # What they offer now may still be low because of the job's previous program.
     lent_bytes = {str(member.node_id): max(member.lend_bytes, member.lend_bytes_max) for member in members}

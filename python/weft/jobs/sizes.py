@@ -14,7 +14,7 @@ from weft.jobs.messages import warn
 from weft.model.sizes import format_size, parse_size
 from weft.runtime.command_failed import CommandFailed
 
-# Below this, hardly any program finds room for its code.
+# Below this, hardly any program finds space for its code.
 LOCAL_BYTES_MIN: Final = 16 << 20
 REMOTE_BYTES_MIN: Final = 16 << 20
 _PAGE_BYTES: Final = 4096

@@ -199,9 +199,9 @@ def _names(found: list[config.Announcement]) -> str:
     return ", ".join(f"{one.node} at {one.urls[0].removeprefix('http://')}" for one in found)
 
 
-def answers(url: str, patience_s: float, secret: str | None = None) -> bool:
+def answers(url: str, timeout_s: float, secret: str | None = None) -> bool:
     """Whether a coordinator answers there now."""
-    with connect_to(url, secret=secret, timeout=patience_s) as cluster, suppress(WeftError):
+    with connect_to(url, secret=secret, timeout=timeout_s) as cluster, suppress(WeftError):
         cluster.health()
         return True
     return False

@@ -1,6 +1,6 @@
 """Checks what the cluster would lose if this machine left, before `weft down` ends anything.
 
-Region memory that finds room on other machines is moved there, however long that takes. The person at the terminal
+Region memory that finds space on other machines is moved there, however long that takes. The person at the terminal
 decides about the rest, and also when the coordinator does not answer. A script needs `--force`.
 """
 
@@ -19,7 +19,7 @@ from weft.model.wording import format_count
 from weft.runtime.command_failed import CommandFailed
 from weft.runtime.progress import progress_bar
 
-_PATIENCE_S: Final = 5.0
+_TIMEOUT_S: Final = 5.0
 _LOOK_S: Final = 0.2
 _STALLED_S: Final = 60.0
 """Memory of which nothing moves for so long, because a lender or a program does not answer, counts as staying here."""
@@ -32,7 +32,7 @@ def keep_region_memory(pid: int, node_id: str, settings: config.MachineSettings)
 
     Raises CommandFailed if `weft down` must not go on; the machine then takes part in the cluster as before.
     """
-    with Client(settings.url, timeout=_PATIENCE_S) as client:
+    with Client(settings.url, timeout=_TIMEOUT_S) as client:
         try:
             if not client.show_node_memory(node_id=node_id).alone:
                 return
@@ -61,7 +61,7 @@ def keep_region_memory(pid: int, node_id: str, settings: config.MachineSettings)
 def keep_objects(node_id: str, settings: config.MachineSettings) -> None:
     """Ask if a machine that leaves its cluster permanently has the only copy of objects. Raises CommandFailed."""
     count = 0
-    with Client(settings.url, timeout=_PATIENCE_S) as client, suppress(WeftError):
+    with Client(settings.url, timeout=_TIMEOUT_S) as client, suppress(WeftError):
         if client.show_cluster().nodes > 1:
             count = client.show_node_memory(node_id=node_id).objects_alone
     if count:
@@ -80,7 +80,7 @@ def leave_cluster(pid: int, own: str, settings: config.MachineSettings) -> None:
     """
     others: list[str] = []
     if settings.coordinator is None:
-        with Client(settings.url, timeout=_PATIENCE_S) as client, suppress(WeftError):
+        with Client(settings.url, timeout=_TIMEOUT_S) as client, suppress(WeftError):
             members = client.show_cluster().members
             others = [str(one.node_id) for one in members if str(one.node_id) != own and one.status != "failed"]
     if not others:

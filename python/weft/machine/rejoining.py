@@ -11,7 +11,7 @@ from weft.machine.joining import check_invitation
 from weft.machine.lock import running_node
 from weft.model.errors import NodeBanned, Unauthorized, WeftError
 
-_PATIENCE_S: Final = 5.0
+_TIMEOUT_S: Final = 5.0
 
 
 def readmit(directory: Path, invited: config.Invitation, name: str | None) -> None:
@@ -22,7 +22,7 @@ def readmit(directory: Path, invited: config.Invitation, name: str | None) -> No
     name = name or running_node(directory, config.read_machine(directory) or config.MachineSettings())
     key = public_machine_key(directory)
     try:
-        with connect(invited.url, secret=invited.secret, timeout=_PATIENCE_S) as cluster:
+        with connect(invited.url, secret=invited.secret, timeout=_TIMEOUT_S) as cluster:
             try:
                 cluster.ask(cluster.coordinator.admission(name, key))
             except NodeBanned:

@@ -9,7 +9,7 @@ _UNSAFE: Final = re.compile(r"[^A-Za-z0-9_.@$+\\-]")
 """Logins of a directory service look like `ada@lab.org` or `LAB\\ada`. Anything else could be markup in a terminal."""
 
 
-def spell_actor(user: str, host: str) -> str:
+def format_actor(user: str, host: str) -> str:
     """The header's value."""
     return "@".join(_UNSAFE.sub("_", part[:_PART_LENGTH_MAX]) or "_" for part in (user, host))
 
@@ -17,4 +17,4 @@ def spell_actor(user: str, host: str) -> str:
 def parse_actor(header: bytes | None) -> str | None:
     """The actor in a form that is safe to store and to print; None if the header names none."""
     user, _, host = (header or b"").decode("latin-1").rpartition("@")
-    return spell_actor(user, host) if user else None
+    return format_actor(user, host) if user else None

@@ -14,7 +14,7 @@ NESTING_MAX: Final = 200
 _STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
 _DIGITS_MAX: Final = 64
-"""Room for leading zeros. `int` raises for thousands of digits."""
+"""Space for leading zeros. `int` raises for thousands of digits."""
 
 
 def decode_json[T](content: bytes | str, kind: type[T]) -> T:

@@ -73,6 +73,6 @@ def parse_gid(text: str) -> bytes:
     return address.packed
 
 
-def spell_gid(gid: bytes) -> str:
+def format_gid(gid: bytes) -> str:
     """A global id as IPv6 text, the form of the cluster API's examples."""
     return str(ipaddress.IPv6Address(gid))

@@ -46,7 +46,7 @@ class PoolSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     url: str | None = None
 
     @property
-    def seat(self) -> "Seat":
+    def replica_key(self) -> "ReplicaKey":
         """The pool and replica ids."""
         return self.pool_id, self.replica_id
 
@@ -61,7 +61,7 @@ class PoolSnapshot(msgspec.Struct, frozen=True, kw_only=True):
         return not self.ready and self.url is not None
 
 
-Seat = tuple[str, str]
+ReplicaKey = tuple[str, str]
 """A pool and a replica of it, on one node."""
 
 PoolKey = tuple[NodeId, str, str]

@@ -60,7 +60,7 @@ def refuse_dot_segment(name: str, field: str = "name") -> None:
         raise InvalidField(f"{name!r} cannot be a name, because no URL could address it; choose another", field=field)
 
 
-def spell_node_id(node_id: NodeId) -> str | int:
+def format_node_id(node_id: NodeId) -> str | int:
     """The id as the cluster API writes it: an integer if it looks like one, and text otherwise."""
     if _CANONICAL_INTEGER.fullmatch(node_id) is not None and (number := int(node_id)) <= INTEGER_ID_MAX:
         return number
@@ -98,24 +98,24 @@ def parse_incarnation(value: str) -> Incarnation:
     return Incarnation(number)
 
 
-def spell_incarnation(incarnation: Incarnation) -> str:
+def format_incarnation(incarnation: Incarnation) -> str:
     """An incarnation as 16 hex digits for JSON, because many JSON readers round 64-bit numbers."""
     return f"{incarnation:016x}"
 
 
-def mint_region_id(chance: int) -> RegionId:
+def mint_region_id(rng: int) -> RegionId:
     """A region id from 64 random bits."""
-    return RegionId(f"r{chance:016x}")
+    return RegionId(f"r{rng:016x}")
 
 
-def mint_placement_id(chance: int) -> PlacementId:
+def mint_placement_id(rng: int) -> PlacementId:
     """A placement id from 64 random bits."""
-    return PlacementId(f"p{chance:016x}")
+    return PlacementId(f"p{rng:016x}")
 
 
-def mint_attachment_id(chance: int) -> AttachmentId:
+def mint_attachment_id(rng: int) -> AttachmentId:
     """An attachment id from 64 random bits."""
-    return AttachmentId(f"a{chance:016x}")
+    return AttachmentId(f"a{rng:016x}")
 
 
 def parse_region_name(value: str, field: str = "name", noun: str = "region") -> RegionName:

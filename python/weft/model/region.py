@@ -7,8 +7,8 @@ computed by division, so the control plane needs no table of pages:
     band 1: stripes 6..7 over a alone        a holds 6 7 in an extent of their own
 
 Stripe s of a band that begins at f is in extent (s - f) mod n, at ((s - f) div n) x 2 MiB. Bands exist because lenders
-have unequal room. The first band goes over all of them up to the smallest room, the next over those with room left, and
-so on, so that all lent memory can be used.
+have unequal space. The first band goes over all of them up to the smallest space, the next over those with space left,
+and so on, so that all lent memory can be used.
 """
 
 from bisect import bisect_right

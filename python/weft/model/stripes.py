@@ -5,7 +5,7 @@ from typing import Final
 STRIPE_BYTES: Final = 2 << 20
 """A huge page, which is the unit in which pages can be installed by moving. `stripes_to_keep.rs` has it too."""
 REGION_LENDERS_MAX: Final = 64
-"""Lenders of one region. If all of them have unequal room, its layout has 2,080 extents and takes 300 KB."""
+"""Lenders of one region. If all of them have unequal space, its layout has 2,080 extents and takes 300 KB."""
 
 
 def stripes_for(size_bytes: int) -> int:

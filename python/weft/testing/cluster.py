@@ -17,7 +17,7 @@ from string import ascii_lowercase
 from typing import Any, Final, TextIO
 
 from weft.api.client.call import build_call
-from weft.api.client.coordinator_api import PATIENCE_S
+from weft.api.client.coordinator_api import TIMEOUT_S
 from weft.api.client.coordinator_api import CoordinatorApi as Questions
 from weft.api.client.flow import Flow, now, run_async
 from weft.api.client.retry import perform
@@ -89,7 +89,7 @@ class Cluster:
         self.cloud = cloud
         self.loop = SimulatedLoop(seed)
         self.trace = Trace(self.loop, out=out)
-        self.chance = random.Random(f"world {seed}")
+        self.rng = random.Random(f"world {seed}")
         self.network = Network(self.loop, random.Random(f"network {seed}"), self.trace.note)
         self._directory: Path | None = None
         self._remove_directory: Callable[[], object] | None = None
@@ -198,7 +198,7 @@ class Cluster:
     async def ask[T](self, program: Process, flow: Flow[T]) -> T:
         """Run a client's flow in a program's process. Raises what the flow raises."""
         http = SimulatedHttp(self.network, program, PLACE)
-        return await run_async(flow, http, program.clock, program.chance)
+        return await run_async(flow, http, program.clock, program.rng)
 
     def do[T](self, program: Process, work: Coroutine[Any, Any, T]) -> T:
         """Run the simulation until a program has finished some work; returns its result."""
@@ -278,11 +278,11 @@ def _term_of(host: Host) -> int:
     return coordinator.writer.term if coordinator is not None and host.is_serving else -1
 
 
-def question(operation: str, *, patience_s: float = PATIENCE_S, **values: Any) -> Flow[Any]:
+def question(operation: str, *, timeout_s: float = TIMEOUT_S, **values: Any) -> Flow[Any]:
     """A flow for any operation of the route table."""
     call = build_call(operation, values)
     started_s = yield from now()
-    return (yield from perform(call, started_s + patience_s))
+    return (yield from perform(call, started_s + timeout_s))
 
 
 questions = Questions()

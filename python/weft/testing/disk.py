@@ -22,13 +22,13 @@ from weft.testing.faults import Fault
 class Disk:
     """The stored batches. `sync_s` is a sync's duration; `refuses` makes an append fail, before or after storing."""
 
-    def __init__(self, chance: random.Random, *, sync_s: float = 0.001) -> None:
+    def __init__(self, rng: random.Random, *, sync_s: float = 0.001) -> None:
         self.rows: list[StoredBatch] = []
         self.synced_count = 0
         self.sync_s = sync_s
-        self.refuses = Fault(chance)
+        self.refuses = Fault(rng)
         self.lies = False
-        self._random = chance
+        self._random = rng
 
     def crash(self) -> int:
         """Simulate a power cut: loses some of the unsynced batches. Returns their number."""

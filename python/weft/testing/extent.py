@@ -27,7 +27,7 @@ class FlushStep(StrEnum):
 class ExtentDouble:
     """The content of an extent. A page that was never written is 0."""
 
-    def __init__(self, *, is_copy: bool, chance: random.Random | None) -> None:
+    def __init__(self, *, is_copy: bool, rng: random.Random | None) -> None:
         self.torn = 0
         self.is_spoiled = False
         self._pages = [0] * PAGES
@@ -37,7 +37,7 @@ class ExtentDouble:
         # The writer's generation, and what pages held before it wrote them without a flush.
         self._kept: tuple[int, dict[int, int]] | None = None
         self._is_flushing = False
-        self._random = chance or random.Random(0)
+        self._random = rng or random.Random(0)
 
     @property
     def content(self) -> tuple[int, ...] | None:

@@ -11,9 +11,9 @@ import random
 class Fault:
     """Decides at each call whether a fault occurs."""
 
-    def __init__(self, chance_of: random.Random | None = None, *, chance: float = 0.0) -> None:
-        self._random = chance_of
-        self.chance = chance
+    def __init__(self, rng_of: random.Random | None = None, *, rng: float = 0.0) -> None:
+        self._random = rng_of
+        self.rng = rng
         self.countdown: int | None = None
         self.struck_count = 0
 
@@ -27,11 +27,11 @@ class Fault:
     @classmethod
     def lasting(cls) -> "Fault":
         """Occurs every time."""
-        return cls(chance=1.0)
+        return cls(rng=1.0)
 
     def mend(self) -> None:
         """Remove the fault."""
-        self.chance, self.countdown = 0.0, None
+        self.rng, self.countdown = 0.0, None
 
     def strikes(self) -> bool:
         """Whether it occurs this time."""
@@ -42,9 +42,9 @@ class Fault:
             self.countdown = None
             self.struck_count += 1
             return True
-        if self.chance <= 0.0:
+        if self.rng <= 0.0:
             return False
-        if self.chance < 1.0 and (self._random is None or self._random.random() >= self.chance):
+        if self.rng < 1.0 and (self._random is None or self._random.random() >= self.rng):
             return False
         self.struck_count += 1
         return True

@@ -61,12 +61,12 @@ class JournalServer:
         self.disk.synced_count = len(self.disk.rows)
         self._note(f"{self.name} killed, {lost} batches lost")
 
-    def harm(self, chance: random.Random) -> None:
+    def harm(self, rng: random.Random) -> None:
         """Make the disk slow, or make appends fail with an unknown outcome."""
-        if chance.random() < 0.5:
-            self.disk.sync_s = chance.choice([0.05, 0.5, 2.0, 8.0])
+        if rng.random() < 0.5:
+            self.disk.sync_s = rng.choice([0.05, 0.5, 2.0, 8.0])
         else:
-            self.disk.refuses.chance = chance.choice([0.2, 0.5, 1.0])
+            self.disk.refuses.rng = rng.choice([0.2, 0.5, 1.0])
 
     def mend(self) -> None:
         """Repair the disk."""

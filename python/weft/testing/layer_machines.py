@@ -64,7 +64,7 @@ class WitnessMachine:
         self.kept: set[str] = set()
         self.sync_s = _SYNC_S
         self.errors: list[str] = []
-        self._chance = random.Random(f"{seed} {name} disk")
+        self._rng = random.Random(f"{seed} {name} disk")
         self._clock = ProcessClock(loop, started_s=100.0)
         self._directory, self._seed = directory, seed
         self._loop, self._network, self._note = loop, network, note
@@ -103,12 +103,12 @@ class WitnessMachine:
             return
         self._network.stop_serving(self.name)
         process.kill(silently=silently)
-        store.crash(self._chance)
+        store.crash(self._rng)
         self._note(f"{self.name} killed")
 
-    def harm(self, chance: random.Random) -> None:
+    def harm(self, rng: random.Random) -> None:
         """Make the disk slow, possibly slower than any deadline."""
-        self.sync_s = chance.choice([0.2, 1.0, 4.0, 20.0])
+        self.sync_s = rng.choice([0.2, 1.0, 4.0, 20.0])
 
     def mend(self) -> None:
         """Repair the disk."""
@@ -149,7 +149,7 @@ class _SlowBlobStore(BlobStore):
             entries, _ = self.log.after(0, self.log.count + 1)
             kept.update(entry.commitment for entry in entries)
 
-    def crash(self, chance: random.Random) -> None:
+    def crash(self, rng: random.Random) -> None:
         """End the process. A running write is cut off at a random byte."""
         before = self.log.size_bytes
         if self._under_way is not None:
@@ -157,7 +157,7 @@ class _SlowBlobStore(BlobStore):
                 self._under_way()
             after = self.log.size_bytes
             if after > before:
-                os.truncate(self.log.path, chance.choice([before, chance.randint(before, after), after]))
+                os.truncate(self.log.path, rng.choice([before, rng.randint(before, after), after]))
         self.log.close()
 
 
@@ -199,17 +199,17 @@ class ChainMachine:
             process.kill(silently=silently)
             self._note(f"{self.name} killed")
 
-    def harm(self, chance: random.Random) -> None:
+    def harm(self, rng: random.Random) -> None:
         """Make the node slow, busy or unsynced, or make submissions time out that may still land."""
-        node, drawn = self._node, chance.choice(["slow", "busy", "behind", "fates", "fates"])
+        node, drawn = self._node, rng.choice(["slow", "busy", "behind", "fates", "fates"])
         if drawn == "slow":
-            node.latency_ms = chance.choice([500, 3_000, 20_000])
+            node.latency_ms = rng.choice([500, 3_000, 20_000])
         elif drawn == "busy":
-            node.status = chance.choice([429, 503])
+            node.status = rng.choice([429, 503])
         elif drawn == "behind":
             node.is_syncing = True
         else:
-            self.chain.fates.extend(chance.choice(_FATES) for _ in range(chance.randint(1, 6)))
+            self.chain.fates.extend(rng.choice(_FATES) for _ in range(rng.randint(1, 6)))
 
     def mend(self) -> None:
         """Repair the node."""

@@ -107,13 +107,13 @@ class Places:
         """Errors that machines found on their disks."""
         return [error for machine in self.machines for error in machine.errors]
 
-    def draw(self, chance: random.Random) -> list[ChainMachine | WitnessMachine]:
+    def draw(self, rng: random.Random) -> list[ChainMachine | WitnessMachine]:
         """The machines for one fault: mostly the primary, sometimes several validators, the emergency server or all."""
-        drawn = chance.random()
+        drawn = rng.random()
         if drawn < 0.5:
             return [self.primary]
         if drawn < 0.75:
-            return list(chance.sample(self.validators, chance.randint(1, _VALIDATORS)))
+            return list(rng.sample(self.validators, rng.randint(1, _VALIDATORS)))
         if drawn < 0.9:
             return [self.emergency]
         return self.machines

@@ -40,10 +40,10 @@ class LenderDouble:
         self,
         port: int,
         *,
-        room_bytes: int = 1 << 50,
+        space_bytes: int = 1 << 50,
         secret: bytes = b"",
         clock: ProcessClock | None = None,
-        chance: random.Random | None = None,
+        rng: random.Random | None = None,
         measure: Callable[[str, int], bool] = lambda _host, _port: True,
         stock: Stock | None = None,
         find: Callable[[str, int], "LenderDouble | None"] = lambda _node_id, _incarnation: None,
@@ -58,15 +58,15 @@ class LenderDouble:
         self.stock = stock
         self.steps = 0
         self.closed = False
-        self.full = Fault(chance)
-        self.fence_fails = Fault(chance)
-        self.stalls = Fault(chance)
-        self.room_bytes = room_bytes
+        self.full = Fault(rng)
+        self.fence_fails = Fault(rng)
+        self.stalls = Fault(rng)
+        self.space_bytes = space_bytes
         self.spill_report: Callable[[], tuple[int, str | None]] = lambda: (0, None)
         self._port = port
         self._key = grant_key(secret)
         self._clock = clock
-        self._random = chance
+        self._random = rng
         self._reaches = measure
 
     @property
@@ -99,10 +99,10 @@ class LenderDouble:
             if there != size_bytes:
                 raise Busy(f"extent {index} of region {region_id} is reserved with another size")
             return
-        if self.full.strikes() or self.held_bytes + size_bytes > self.room_bytes:
+        if self.full.strikes() or self.held_bytes + size_bytes > self.space_bytes:
             raise NoMemory("the machine has no memory left")
         self.held[region_id, index] = size_bytes
-        self.contents[region_id, index] = ExtentDouble(is_copy=is_copy, chance=self._random)
+        self.contents[region_id, index] = ExtentDouble(is_copy=is_copy, rng=self._random)
         self.gates.setdefault(region_id, generation)
 
     async def reserve_copy(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:

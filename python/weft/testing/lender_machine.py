@@ -148,7 +148,7 @@ class SimulatedMachine:
             http=SimulatedHttp(self._network, process, PLACE),
             listen=self._listener(process),
             clock=self.clock,
-            chance=process.chance,
+            rng=process.rng,
             status_log=StatusLog(
                 announce=self._note,
                 remark=self.remarks.append,
@@ -188,16 +188,16 @@ class SimulatedMachine:
             self.incarnations.append(incarnation)
             self.stock = StockDouble(
                 self.shelf,
-                chance=process.chance,
+                rng=process.rng,
                 find=partial(self._find_stock, process.name),
                 dropped=self._dropped,
             )
             self.memory = LenderDouble(
                 PORT_FIRST + self._memories % _PORTS,
-                room_bytes=self.lend_bytes,
+                space_bytes=self.lend_bytes,
                 secret=SECRET,
                 clock=self.clock,
-                chance=process.chance,
+                rng=process.rng,
                 measure=lambda host, port: self._reaches(process, host, port),
                 stock=self.stock,
                 find=partial(self._find_memory, process.name),

@@ -79,13 +79,13 @@ class Exchange:
 class Network:
     """The listeners and the cut links. `watch` is called with every answer when it leaves its server."""
 
-    def __init__(self, loop: SimulatedLoop, chance: random.Random, note: Callable[[str], None]) -> None:
+    def __init__(self, loop: SimulatedLoop, rng: random.Random, note: Callable[[str], None]) -> None:
         self.weather = CALM
         self.watch: Callable[[Exchange, Response], None] = lambda _exchange, _response: None
         self.route: Callable[[str], str] = lambda target: target
         """The machine that answers at an address; a load balancer uses it for several coordinators."""
         self._loop = loop
-        self._random = chance
+        self._random = rng
         self._note = note
         self._context = copy_context()
         self._context.run(OWNER.set, None)
@@ -126,10 +126,10 @@ class Network:
 
     def delay_s(self) -> float:
         """The delay of the next message."""
-        weather, chance = self.weather, self._random
-        if weather.slow and chance.random() < weather.slow:
-            return chance.uniform(weather.delay_s_max, weather.slow_s_max)
-        return chance.uniform(weather.delay_s_min, weather.delay_s_max)
+        weather, rng = self.weather, self._random
+        if weather.slow and rng.random() < weather.slow:
+            return rng.uniform(weather.delay_s_max, weather.slow_s_max)
+        return rng.uniform(weather.delay_s_min, weather.delay_s_max)
 
     def loses(self) -> bool:
         """Whether the next message is lost."""
@@ -214,17 +214,17 @@ class Network:
             self._end(exchange, Disconnected("the connection ended"))
 
     def _depart(self, exchange: Exchange) -> None:
-        chance, weather = self._random, self.weather
+        rng, weather = self._random, self.weather
         there, back = exchange.source.name, exchange.target
-        if not (self.carries(there, back) and self.carries(back, there)) and chance.random() < 0.5:
+        if not (self.carries(there, back) and self.carries(back, there)) and rng.random() < 0.5:
             # There was no open connection, and no new one can be made.
             self._later(_CONNECT_S_MAX, self._end, exchange, Unreachable("nothing answers there"))
             return
-        if chance.random() < weather.loss:
+        if rng.random() < weather.loss:
             self._lose(exchange)
         else:
             self._later(self.delay_s(), self._arrive, exchange)
-        if chance.random() < weather.repeat:
+        if rng.random() < weather.repeat:
             self._later(self.delay_s() + self.delay_s(), self._arrive, exchange)
 
     def _arrive(self, exchange: Exchange) -> None:

@@ -21,10 +21,10 @@ _BYTES_PER_S: Final = 1e9
 class Shelf:
     """A machine's disk. `bad` are the damaged copies."""
 
-    def __init__(self, room_bytes: int) -> None:
+    def __init__(self, space_bytes: int) -> None:
         self.sizes: dict[ObjectHash, int] = {}
         self.bad: set[ObjectHash] = set()
-        self.room_bytes = room_bytes
+        self.space_bytes = space_bytes
 
     @property
     def used_bytes(self) -> int:
@@ -34,7 +34,7 @@ class Shelf:
     @property
     def free_bytes(self) -> int:
         """The free space."""
-        return max(0, self.room_bytes - self.used_bytes)
+        return max(0, self.space_bytes - self.used_bytes)
 
     def is_good(self, object_hash: ObjectHash) -> bool:
         """Whether there is an undamaged copy."""
@@ -60,13 +60,13 @@ class StockDouble:
         self,
         shelf: Shelf,
         *,
-        chance: random.Random,
+        rng: random.Random,
         find: Callable[[str, int], "StockDouble | None"],
         dropped: Callable[[ObjectHash], None] = lambda _object_hash: None,
     ) -> None:
         self.shelf = shelf
         self.closed = False
-        self._random = chance
+        self._random = rng
         self._find = find
         self._dropped = dropped
         self._found: Callable[[ReplicaFinding], None] | None = None

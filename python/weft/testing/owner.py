@@ -46,9 +46,9 @@ class Owner:
         if self.has_disk:
             due_bytes = max(0, asked_bytes + held_bytes + _RESERVE_BYTES - self.total_bytes)
             self.spilled_bytes = min(due_bytes, self.spilled_bytes + _DISK_BYTES_PER_S, held_bytes)
-        room_bytes = self.total_bytes - held_bytes + self.spilled_bytes
-        self.used_bytes = min(asked_bytes, max(room_bytes, self.used_bytes))
-        return self.has_disk or asked_bytes <= room_bytes
+        space_bytes = self.total_bytes - held_bytes + self.spilled_bytes
+        self.used_bytes = min(asked_bytes, max(space_bytes, self.used_bytes))
+        return self.has_disk or asked_bytes <= space_bytes
 
     def read(self, held_bytes: int) -> MemoryReading:
         """What the kernel tells a node that holds this much."""

@@ -20,7 +20,7 @@ class Process:
     def __init__(self, loop: SimulatedLoop, name: str, *, seed: str, clock: ProcessClock) -> None:
         self.name = name
         self.clock = clock
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.alive = True
         self.paused = False
         self.fell_silent = False
@@ -28,7 +28,7 @@ class Process:
 
     def draw(self, size_bytes: int) -> bytes:
         """Random bytes for this process, by the coordinator's `Random` interface."""
-        return self.chance.randbytes(size_bytes)
+        return self.rng.randbytes(size_bytes)
 
     @property
     def context(self) -> Context:

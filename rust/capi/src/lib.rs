@@ -92,7 +92,7 @@ pub unsafe extern "C" fn uccl_engine_get_metadata(engine: *mut Engine, metadata:
         address.set_ip(own_address::own_address());
     }
     let text = format!("{address}?0\0");
-    // SAFETY: `metadata` is not null and points to room for a pointer, as the header requires.
+    // SAFETY: `metadata` is not null and points to space for a pointer, as the header requires.
     unsafe { metadata.write(copied(text.as_bytes())) };
     0
 }
@@ -127,7 +127,7 @@ pub unsafe extern "C" fn uccl_engine_accept(
                 unsafe { std::ptr::copy_nonoverlapping(text.as_ptr().cast(), ip, text.len()) };
             }
             if !remote_gpu.is_null() {
-                // SAFETY: not null, and room for an int as the header requires.
+                // SAFETY: not null, and space for an int as the header requires.
                 unsafe { remote_gpu.write(0) };
             }
             Box::into_raw(Box::new(conn))
@@ -179,7 +179,7 @@ pub unsafe extern "C" fn uccl_engine_get_ipc_info(
     if ipc_info.is_null() || has_ipc.is_null() {
         return fail_with("a pointer for the IPC info is null", -1);
     }
-    // SAFETY: neither is null, and each has room for what is written, as the header requires.
+    // SAFETY: neither is null, and each has space for what is written, as the header requires.
     unsafe {
         has_ipc.write(false);
         std::ptr::write_bytes(ipc_info, 0, IPC_INFO_BYTES);
@@ -423,13 +423,13 @@ unsafe fn text<'a>(string: *const c_char) -> Option<Cow<'a, str>> {
     (!string.is_null()).then(|| unsafe { CStr::from_ptr(string) }.to_string_lossy())
 }
 
-/// As [`status`], for a result whose number goes to `room`.
+/// As [`status`], for a result whose number goes to `space`.
 ///
 /// # Safety
-/// `room` has room for a number.
-unsafe fn number(result: Result<u64, Failure>, room: *mut u64) -> c_int {
+/// `space` has space for a number.
+unsafe fn number(result: Result<u64, Failure>, space: *mut u64) -> c_int {
     // SAFETY: this function's contract.
-    status(result.map(|number| unsafe { room.write(number) }))
+    status(result.map(|number| unsafe { space.write(number) }))
 }
 
 /// # Safety
@@ -477,7 +477,7 @@ unsafe fn vector<'a>(
 
 /// # Safety
 /// The handle is valid, the memory is registered and stays so, `items` has 64 bytes for each part, and `transfer` has
-/// room for a number. Null is refused.
+/// space for a number. Null is refused.
 unsafe fn begin(
     conn: *mut Conn,
     direction: Direction,
@@ -509,13 +509,13 @@ unsafe fn begin(
 
 /// A copy that C can free; null if there is no memory.
 fn copied(bytes: &[u8]) -> *mut c_char {
-    // SAFETY: malloc returns room for the requested bytes, or null. The size is at least one, so null always means
+    // SAFETY: malloc returns space for the requested bytes, or null. The size is at least one, so null always means
     // failure.
     unsafe {
-        let room = libc::malloc(bytes.len().max(1)).cast::<u8>();
-        if !room.is_null() {
-            std::ptr::copy_nonoverlapping(bytes.as_ptr(), room, bytes.len());
+        let space = libc::malloc(bytes.len().max(1)).cast::<u8>();
+        if !space.is_null() {
+            std::ptr::copy_nonoverlapping(bytes.as_ptr(), space, bytes.len());
         }
-        room.cast()
+        space.cast()
     }
 }

@@ -41,7 +41,7 @@ pub unsafe extern "C" fn weft_post_notif(
     let conn = with!(conn, -1);
     // SAFETY: the caller's buffers have these sizes; null counts as an empty one.
     let (name, message) = unsafe { (bytes(name.cast(), name_size), bytes(message.cast(), message_size)) };
-    // SAFETY: null, or room for a number, as the header requires.
+    // SAFETY: null, or space for a number, as the header requires.
     match unsafe { transfer.as_mut() } {
         Some(transfer) => status(conn.begin_notifying(name, message).map(|number| *transfer = number)),
         None => status(conn.post_notification(name, message)),
@@ -61,7 +61,7 @@ pub unsafe extern "C" fn uccl_engine_get_notif_v(
         return fail_with("a pointer for the notification is null", -1);
     }
     let Some(notice) = engine.next_notice() else { return 0 };
-    // SAFETY: none is null, and each has room for what is written, as the header requires.
+    // SAFETY: none is null, and each has space for what is written, as the header requires.
     unsafe {
         name.write(copied(&notice.name));
         name_size.write(notice.name.len());
@@ -84,11 +84,11 @@ pub unsafe extern "C" fn uccl_engine_send_notif(conn: *mut Conn, message: *const
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn uccl_engine_get_notifs(engine: *mut Engine, messages: *mut Message, count: c_int) -> c_int {
     let engine = with!(engine, -1);
-    let room = usize::try_from(count).unwrap_or(0);
-    if messages.is_null() || room == 0 {
+    let space = usize::try_from(count).unwrap_or(0);
+    if messages.is_null() || space == 0 {
         return fail_with("the array for the notifications is null or has no entries", -1);
     }
-    for index in 0..room {
+    for index in 0..space {
         let fits = |notice: &weft_engine::Notice| notice.name.len().max(notice.bytes.len()) <= MESSAGE_BYTES;
         let notice = match engine.next_notice_if(fits) {
             Ok(Some(notice)) => notice,

@@ -295,7 +295,7 @@ pub unsafe extern "C" fn weft_pager_faults(pager: *mut PagerNode, local: *mut u6
     let statistics = with!(pager, -1).pager.statistics();
     for (into, count) in [(local, statistics.local_faults), (remote, statistics.remote_faults)] {
         if !into.is_null() {
-            // SAFETY: not null, and room for a number as the header requires.
+            // SAFETY: not null, and space for a number as the header requires.
             unsafe { into.write(count) };
         }
     }

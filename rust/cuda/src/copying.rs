@@ -70,7 +70,7 @@ impl Staged {
         let mut groups: SmallVec<(&'static Device, Vec<Part>), 1> = SmallVec::new();
         let mut at = 0;
         for span in spans {
-            let place = self.room().part(at, span.len()).expect("a request fits one buffer");
+            let place = self.space().part(at, span.len()).expect("a request fits one buffer");
             match device_of(*span) {
                 Some(device) => match groups.iter_mut().find(|(known, _)| known.ordinal == device.ordinal) {
                     Some((_, parts)) => parts.push((at, *span)),
@@ -97,7 +97,7 @@ impl Staged {
     }
 
     fn copy_part(&self, driver: &Driver, stream: *mut c_void, (at, span): Part, way: Way) -> Result<(), CudaError> {
-        let place = self.room().part(at, span.len()).expect("checked by the caller").base();
+        let place = self.space().part(at, span.len()).expect("checked by the caller").base();
         // SAFETY: the place lies in this pinned buffer and the span in the GPU's memory; both stay until the copy is
         // done.
         let status = unsafe {
@@ -130,7 +130,7 @@ impl Staged {
             }
         };
         let fragments: Vec<Fragment> = parts.iter().map(fragment).collect();
-        let (inside, outside) = ((self.room().base() as u64, STAGED_BYTES as u64), (base as u64, size as u64));
+        let (inside, outside) = ((self.space().base() as u64, STAGED_BYTES as u64), (base as u64, size as u64));
         let (source, target) = if way == Way::In { (inside, outside) } else { (outside, inside) };
         self.launch(driver, kernel, stream, &fragments, source, target)
     }

@@ -194,7 +194,7 @@ pub fn copy_to_host(span: Span, until: Instant) -> Result<Vec<u8>, CudaError> {
     for (index, part) in content.chunks_mut(STAGED_BYTES).enumerate() {
         let source = span.part(index * STAGED_BYTES, part.len()).expect("inside the span");
         buffer.gather(&[source])?.wait()?;
-        buffer.room().copy_to(part);
+        buffer.space().copy_to(part);
     }
     Ok(content)
 }

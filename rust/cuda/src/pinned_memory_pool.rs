@@ -13,7 +13,7 @@ use crate::driver::CudaError;
 pub const STAGED_BYTES: usize = 2 << 20;
 /// Most parts that the kernel moves at once; a request has at most half as many.
 pub(crate) const FRAGMENTS_MAX: usize = 2048;
-/// Room behind the content for the kernel's counter and its list of parts.
+/// Space behind the content for the kernel's counter and its list of parts.
 pub(crate) const LIST_BYTES: usize = 16 + FRAGMENTS_MAX * 16;
 /// `CU_MEMHOSTALLOC_PORTABLE | CU_MEMHOSTALLOC_DEVICEMAP`: for all contexts, and for kernels.
 const FOR_ALL: c_uint = 3;
@@ -37,8 +37,8 @@ impl Staged {
         Ok(Arc::new(Self { whole }))
     }
 
-    /// Room for content.
-    pub fn room(&self) -> Span {
+    /// Space for content.
+    pub fn space(&self) -> Span {
         self.whole.part(0, STAGED_BYTES).expect("the content comes first")
     }
 

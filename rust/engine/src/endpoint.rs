@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use weft_cuda::GpuMemory;
 use weft_sys::clock;
 use weft_sys::fork::Process;
+use weft_sys::local_peer;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES, Span};
-use weft_sys::neighbour;
 use weft_transport::{ConnectOptions, Identity, Server, ServerConfig};
 use weft_wire::{Advert, Greeting};
 
@@ -59,9 +59,9 @@ pub struct Endpoint {
     pub(crate) matching: Arc<Matching>,
     pub(crate) notices: Arc<Notices>,
     pub(crate) router: Arc<Router>,
-    /// Serves neighbours (processes on this host); `None` if that is not wanted or there are no UNIX sockets.
+    /// Serves local peers (processes on this host); `None` if that is not wanted or there are no UNIX sockets.
     pub(crate) owner: Option<IpcServer>,
-    /// Releases mappings of neighbours' memory when they expire; exists if neighbours are used.
+    /// Releases mappings of local peers' memory when they expire; exists if local peers are used.
     pub(crate) watch: Option<Arc<Watch>>,
     /// Serves extents to processes on this host, if requested.
     ipc_lender: Mutex<Option<IpcServer>>,
@@ -126,8 +126,8 @@ impl Endpoint {
             owner.name().clone_into(&mut greeting.socket);
         }
         if config.ipc && (owner.is_some() || !listens) {
-            greeting.machine = neighbour::machine();
-            greeting.user = neighbour::user();
+            greeting.machine = local_peer::machine();
+            greeting.user = local_peer::user();
         }
         router.set_greeting(greeting);
         let thread = std::thread::Builder::new().name("weft-move".to_owned()).spawn(move || core.run())?;
@@ -337,7 +337,7 @@ impl Endpoint {
         self.mailbox.put(Command::CloseLink(Arc::clone(link)));
     }
 
-    /// Allocates whole pages of zeros that neighbours can read without a system call, once they have a grant. The
+    /// Allocates whole pages of zeros that local peers can read without a system call, once they have a grant. The
     /// memory is registered and advertised like any other.
     ///
     /// # Errors
@@ -449,7 +449,7 @@ impl Endpoint {
         }
     }
 
-    /// After closing: whether a neighbour that was stopped in the middle of a copy may still write to registered
+    /// After closing: whether a local peer that was stopped in the middle of a copy may still write to registered
     /// memory. That memory must then stay mapped.
     pub fn is_occupied(&self) -> bool {
         self.owner.as_ref().is_some_and(IpcServer::is_occupied)

@@ -85,7 +85,7 @@ impl Notices {
     /// Adds a part; parts of one link must come in order.
     ///
     /// # Errors
-    /// `Busy` if there is no room, `BadFrame` if the part does not follow the previous one.
+    /// `Busy` if there is no space, `BadFrame` if the part does not follow the previous one.
     pub fn put(&self, arrived: NoticePart<'_>, name: Vec<u8>, bytes: Vec<u8>) -> Result<(), Refusal> {
         let NoticePart { sender, writer, part, parts, total } = arrived;
         let mut state = self.state.lock_unpoisoned();
@@ -97,7 +97,7 @@ impl Notices {
             if state.whole.len() >= NOTICES_MAX || state.bytes + total > NOTICE_BYTES_MAX || crowded {
                 return Err(Refusal::new(Code::Busy, "its notification queue is full until its program reads some"));
             }
-            // The first part reserves room for the whole.
+            // The first part reserves space for the whole.
             state.bytes += total;
             state.partial.insert(writer, Partial { next: 0, total, content: Vec::new(), heard_at: clock::now() });
         }

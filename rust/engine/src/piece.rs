@@ -75,16 +75,16 @@ pub struct Inquiry {
     /// Reads of the first and last byte that will be written in each advert.
     pub pieces: Pieces,
     /// Receives those bytes. They are ignored: a successful read shows that the advert is valid.
-    _room: Box<[u8]>,
+    _space: Box<[u8]>,
 }
 
 impl Inquiry {
     /// Checks whether an advert is still valid, by reading its first byte.
     pub fn of(advert: &Arc<Advert>) -> Self {
-        let mut room = vec![0u8].into_boxed_slice();
-        let spans = SmallVec::from([Span::of(&mut room)]);
+        let mut space = vec![0u8].into_boxed_slice();
+        let spans = SmallVec::from([Span::of(&mut space)]);
         let piece = Piece { advert: Arc::clone(advert), offset: 0, ranges: Arc::default(), spans, length: 1 };
-        Self { pieces: SmallVec::from([piece]), _room: room }
+        Self { pieces: SmallVec::from([piece]), _space: space }
     }
 }
 
@@ -114,9 +114,9 @@ pub fn inquire(direction: Direction, pieces: &[Piece]) -> Result<Option<Inquiry>
             *last = (*last).max(range.offset + range.length - 1);
         }
     }
-    let mut room = vec![0u8; ends.len() * 2].into_boxed_slice();
+    let mut space = vec![0u8; ends.len() * 2].into_boxed_slice();
     let mut pieces = Pieces::with_capacity(ends.len());
-    for ((advert, first, last), bytes) in ends.into_iter().zip(room.as_chunks_mut::<2>().0) {
+    for ((advert, first, last), bytes) in ends.into_iter().zip(space.as_chunks_mut::<2>().0) {
         if Grant::claimed_rights(&advert.grant).is_some_and(|rights| !rights.can_write()) {
             let detail =
                 "its grant has no write permission, regardless of the advert; ask its owner for a writable one";
@@ -128,7 +128,7 @@ pub fn inquire(direction: Direction, pieces: &[Piece]) -> Result<Option<Inquiry>
         let spans = SmallVec::from([Span::of(&mut bytes[..length])]);
         pieces.push(Piece { advert: Arc::clone(advert), offset: first, ranges, spans, length: length as u64 });
     }
-    Ok(Some(Inquiry { pieces, _room: room }))
+    Ok(Some(Inquiry { pieces, _space: space }))
 }
 
 /// An unfinished piece: its advert, ranges, memory and bytes.

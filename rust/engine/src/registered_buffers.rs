@@ -72,7 +72,7 @@ pub struct Memory {
     identity: Arc<Identity>,
     state: Mutex<Table>,
     others: Mutex<Vec<Arc<dyn Withdraw>>>,
-    /// Memory that neighbours may map, as long as its owner keeps it.
+    /// Memory that local peers may map, as long as its owner keeps it.
     lent: Mutex<Vec<Weak<Mapping>>>,
 }
 
@@ -131,14 +131,14 @@ impl Memory {
         Self { identity, state: Mutex::default(), others: Mutex::default(), lent: Mutex::default() }
     }
 
-    /// Lets neighbours map `mapping`, once they have a grant for it.
+    /// Lets local peers map `mapping`, once they have a grant for it.
     pub fn lend(&self, mapping: &Arc<Mapping>) {
         let mut lent = self.lent.lock_unpoisoned();
         lent.retain(|known| known.strong_count() > 0);
         lent.push(Arc::downgrade(mapping));
     }
 
-    /// The mapping that contains `span`, if neighbours may map it, and the offset in it.
+    /// The mapping that contains `span`, if local peers may map it, and the offset in it.
     pub fn lent(&self, span: Span) -> Option<(Arc<Mapping>, u64)> {
         let lent = self.lent.lock_unpoisoned();
         let found = lent

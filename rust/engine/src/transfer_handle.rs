@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The last three are final. A transfer ends only after the engine has stopped using the caller's memory, so the caller
-//! may reuse it, however the transfer ended. There is one exception: if a neighbour was stopped in the middle of a
+//! may reuse it, however the transfer ended. There is one exception: if a local peer was stopped in the middle of a
 //! copy, the error says so, and the memory must stay mapped ([`Transfer::has_left`]).
 
 use std::collections::VecDeque;

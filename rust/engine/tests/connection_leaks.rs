@@ -1,4 +1,4 @@
-//! A thousand connections to neighbours leave no descriptor, mapping or thread behind.
+//! A thousand connections to local peers leave no descriptor, mapping or thread behind.
 
 mod world;
 

@@ -318,7 +318,7 @@ fn invalid_grants_get_no_extent() {
     let _turn = alone();
     let lending = Lending::start("asked");
     let socket = identity("asked", 77).ipc_socket("asked", 77);
-    let talk = weft_sys::neighbour::Connection::connect(&socket).unwrap();
+    let talk = weft_sys::local_peer::Connection::connect(&socket).unwrap();
     let mut answer = [0; 4096];
     until(|| talk.receive(&mut answer).is_ok());
     let grant = |key: &[u8], region: &str| {
@@ -377,7 +377,7 @@ fn idle_connections_do_not_block_readers() {
     first.write(handle, 0, b"x").unwrap();
     let crowd: Vec<_> = (0..300)
         .map(|_| {
-            let talk = weft_sys::neighbour::Connection::connect(&socket).unwrap();
+            let talk = weft_sys::local_peer::Connection::connect(&socket).unwrap();
             until(|| talk.receive(&mut [0; 4096]).is_ok());
             talk
         })
@@ -457,7 +457,7 @@ fn killed_lender_yields_correct_bytes_then_error() {
 #[test]
 fn other_users_can_read_granted_extents() {
     let _turn = alone();
-    if weft_sys::neighbour::user() != 0 {
+    if weft_sys::local_peer::user() != 0 {
         weft_sys::skipped_tests::skip("only root can become another user");
         return;
     }

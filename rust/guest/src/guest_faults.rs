@@ -107,7 +107,8 @@ impl Memory for GuestFaults {
             return self.served.wake(fault.page..fault.page + 1);
         }
         // What a copy has given back is surrounded by memory that is served otherwise.
-        let most = if self.served.memory.is_common() { 1 } else { ZEROS_AHEAD.min(self.served.room(&table).max(1)) };
+        let most =
+            if self.served.memory.is_common() { 1 } else { ZEROS_AHEAD.min(self.served.capacity(&table).max(1)) };
         let count = table.alike(fault.page, most);
         self.fill_with_zeros(&mut table, fault.page, count);
         self.served.counters.faults.record_local(elapsed_us(fault));
@@ -135,8 +136,8 @@ impl Memory for GuestFaults {
         (if memory.is_common() { memory.lacks_common(page, count) } else { count }) as u32
     }
 
-    fn take_room(&mut self, pages: u32, need: Need) -> bool {
-        self.served.has_room(pages.into(), need)
+    fn take_capacity(&mut self, pages: u32, need: Need) -> bool {
+        self.served.has_capacity(pages.into(), need)
     }
 
     fn begin(&mut self, run: Run) -> Slot {

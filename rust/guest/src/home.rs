@@ -14,7 +14,7 @@ pub trait Home: Send + Sync {
     /// Writes whole pages.
     ///
     /// # Errors
-    /// There was no room for them by the deadline.
+    /// There was no capacity for them by the deadline.
     fn write(&self, offset: u64, pages: &[u8], deadline: Instant) -> Result<(), PagerError>;
 }
 

@@ -54,12 +54,12 @@ impl Served {
     }
 
     /// How many more pages may be here.
-    pub fn room(&self, table: &Table) -> u64 {
+    pub fn capacity(&self, table: &Table) -> u64 {
         if self.memory.can_leave() { self.limit.load(Ordering::Acquire).saturating_sub(table.here()) } else { u64::MAX }
     }
 
     fn is_short(&self, table: &Table) -> bool {
-        self.room(table) < (self.limit.load(Ordering::Acquire) / FREE_PART).min(FREE_PAGES_MAX)
+        self.capacity(table) < (self.limit.load(Ordering::Acquire) / FREE_PART).min(FREE_PAGES_MAX)
     }
 
     /// Wakes the evictor if less is free than it aims at.
@@ -70,11 +70,11 @@ impl Served {
     }
 
     /// Whether `pages` more may arrive. If not, the evictor wakes the fault loop when it has made room.
-    pub fn has_room(&self, pages: u64, need: Need) -> bool {
+    pub fn has_capacity(&self, pages: u64, need: Need) -> bool {
         let table = self.table.lock_unpoisoned();
         self.evict_if_short(&table);
         match need {
-            _ if self.room(&table) >= pages => true,
+            _ if self.capacity(&table) >= pages => true,
             Need::Optional => false,
             Need::Fault(_) => self.is_stuck.load(Ordering::Acquire),
             Need::Forced => true,

@@ -45,7 +45,7 @@ pub(crate) struct Served {
     pub counters: Counters,
     /// Ends the wait of the fault loop.
     pub waker: Arc<Waker>,
-    /// With the table's lock: room runs short, or the guest is no longer served.
+    /// With the table's lock: capacity runs short, or the guest is no longer served.
     pub short: Condvar,
     /// Whether the evictor's last attempt failed. Faults then exceed the limit instead of waiting.
     pub is_stuck: AtomicBool,

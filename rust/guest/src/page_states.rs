@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_counted_through_every_place() {
+    fn capacity_is_counted_through_every_place() {
         let mut table = Table::new(200, false);
         table.set(10..30, Place::Arriving);
         assert_eq!(table.here(), 20);

@@ -54,7 +54,7 @@ pub struct Changes {
     pub modified_at: Option<SystemTime>,
 }
 
-/// How much room there is, for `df`.
+/// How much space there is, for `df`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// All of it, in bytes.
@@ -98,7 +98,7 @@ pub trait Tree: Send + Sync + 'static {
     /// Where a symbolic link leads.
     fn read_link(&self, path: &str) -> io::Result<String>;
 
-    /// How much room there is for files at a path.
+    /// How much space there is for files at a path.
     fn space(&self, path: &str) -> io::Result<Space>;
 }
 

@@ -11,7 +11,7 @@ use weft_sys::memory::PAGE_BYTES;
 
 use crate::tree::Written;
 
-/// Most bytes that wait. The threads that bring more wait for room.
+/// Most bytes that wait. The threads that bring more wait for space.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// Most writes that are sent together, and most bytes of them.
 const TOGETHER_MAX: usize = 128;
@@ -50,7 +50,7 @@ pub(crate) struct WriteQueue {
 }
 
 impl WriteQueue {
-    /// Adds a write at the end, once there is room.
+    /// Adds a write at the end, once there is space.
     pub fn push(&self, write: Write) {
         let waiting = self.waiting.lock_unpoisoned();
         let is_full = |waiting: &mut Waiting| waiting.bytes >= WAITING_BYTES_MAX;

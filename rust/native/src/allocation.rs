@@ -7,7 +7,7 @@ use pyo3::ffi;
 use pyo3::prelude::*;
 use weft_sys::memory::Mapping;
 
-/// Memory that neighbours (processes on this host) may map once they have a grant. It is freed with its last buffer.
+/// Memory that local peers (processes on this host) may map once they have a grant. It is freed with its last buffer.
 #[pyclass(frozen, module = "weft._native")]
 pub struct Allocation {
     pub mapping: Arc<Mapping>,

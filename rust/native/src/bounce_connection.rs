@@ -62,7 +62,7 @@ impl BounceConnection {
         for at in (0..target.len()).step_by(piece_bytes) {
             let piece = target.part(at, piece_bytes.min(target.len() - at)).expect("inside the target");
             let staged = Staged::take().map_err(gpu::refused)?;
-            let into = staged.room().part(0, piece.len()).expect("a piece fits");
+            let into = staged.space().part(0, piece.len()).expect("a piece fits");
             let received = read(lane, handle, offset + at as u64, into, deadline);
             copying.take().map(|mut copying| copying.wait()).transpose().map_err(gpu::refused)?;
             received.map_err(errors::transport)?;

@@ -25,19 +25,19 @@ pub struct CacheClient(weft_transport::CacheClient);
 #[pymethods]
 impl CacheClient {
     #[new]
-    #[pyo3(signature = (*, cluster_id, secret, name, incarnation, congestion, patience_ms))]
+    #[pyo3(signature = (*, cluster_id, secret, name, incarnation, congestion, timeout_ms))]
     fn new(
         cluster_id: &[u8],
         secret: &[u8],
         name: String,
         incarnation: u64,
         congestion: Option<String>,
-        patience_ms: u64,
+        timeout_ms: u64,
     ) -> PyResult<Self> {
         let identity = identity(cluster_id, secret, name, incarnation)?;
-        let patience = Duration::from_millis(patience_ms);
-        let options = connect_options(congestion, SPIN_US, CONNECT_TIMEOUT.max(patience));
-        Ok(Self(weft_transport::CacheClient::new(identity, options, patience)))
+        let timeout = Duration::from_millis(timeout_ms);
+        let options = connect_options(congestion, SPIN_US, CONNECT_TIMEOUT.max(timeout));
+        Ok(Self(weft_transport::CacheClient::new(identity, options, timeout)))
     }
 
     /// `lenders` are node, host, port, weight and share. `earlier` has the lists of lenders before `epoch`, newest first.

@@ -45,7 +45,7 @@ impl Endpoint {
         Peer { handle, in_use: Arc::clone(&this.in_use), _endpoint: slf.clone().into_any().unbind() }
     }
 
-    /// Releases registered buffers once no peer can access them. Memory to which a neighbour may still write is never
+    /// Releases registered buffers once no peer can access them. Memory to which a local peer may still write is never
     /// freed.
     fn release_buffers(&self) {
         let registered = std::mem::take(&mut *self.registered.lock_unpoisoned());

@@ -18,7 +18,7 @@ use crate::rdma::{self, PyRecord};
 use crate::transfer::{BuffersInUse, Transfer};
 
 /// What two processes learned about each other: same machine, same user, whether this end and the other serve
-/// neighbours.
+/// local peers.
 pub type PyFacts = (bool, bool, bool, bool);
 
 /// Converts these facts for Python.

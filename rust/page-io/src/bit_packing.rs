@@ -32,10 +32,10 @@ pub(super) fn pack(page: &[u8], into: &mut [u8]) -> Option<usize> {
             let smallest = subtract_smallest(frame);
             let width = u32::BITS - frame.iter().fold(0, |bits, half| bits | half).leading_zeros();
             let end = len + HEAD_BYTES + width as usize * ROW_BYTES;
-            let room = into[..(index + 1) * size_of_val(words) / 2].get_mut(len..end)?;
-            room[..4].copy_from_slice(&smallest.to_le_bytes());
-            room[4] = width as u8;
-            write_bits(frame, width, room[HEAD_BYTES..].as_chunks_mut().0);
+            let buffer = into[..(index + 1) * size_of_val(words) / 2].get_mut(len..end)?;
+            buffer[..4].copy_from_slice(&smallest.to_le_bytes());
+            buffer[4] = width as u8;
+            write_bits(frame, width, buffer[HEAD_BYTES..].as_chunks_mut().0);
             len = end;
         }
     }

@@ -13,13 +13,13 @@ const MISSES_MAX: u32 = 8;
 /// number, so that samples do not keep to one column of an array.
 const SAMPLE_PAGES: u32 = 31;
 
-/// Room for a compressed page.
-pub type CopyRoom = [u8; COMPRESSED_BYTES_MAX];
+/// A buffer for a compressed page.
+pub type CopyBuffer = [u8; COMPRESSED_BYTES_MAX];
 
 /// Compresses one page after the other.
 pub struct Compressor {
     /// More than any page needs, so that LZ4 leaves out its checks of the end.
-    room: Vec<u8>,
+    buffer: Vec<u8>,
     /// Pages since the last one that compressed.
     misses: u32,
     packed: Vec<u8>,
@@ -29,7 +29,7 @@ pub struct Compressor {
 
 impl Default for Compressor {
     fn default() -> Self {
-        Self { room: vec![0; 2 * PAGE], misses: 0, packed: vec![0; PACKED_BYTES_MAX], column: (0, 0) }
+        Self { buffer: vec![0; 2 * PAGE], misses: 0, packed: vec![0; PACKED_BYTES_MAX], column: (0, 0) }
     }
 }
 
@@ -48,14 +48,14 @@ impl Compressor {
             self.column.1 -= 1;
             return Some(&self.packed[..len]);
         }
-        let len = block::compress_to_buffer(page, None, false, &mut self.room).ok()?;
+        let len = block::compress_to_buffer(page, None, false, &mut self.buffer).ok()?;
         if let Some(packed) = packed.filter(|packed| *packed <= len + len / 8) {
             self.column = (packed, SAMPLE_PAGES - 1);
             return Some(&self.packed[..packed]);
         }
         (len <= COMPRESSED_BYTES_MAX).then(|| {
             self.misses = 0;
-            &self.room[..len]
+            &self.buffer[..len]
         })
     }
 

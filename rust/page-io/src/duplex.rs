@@ -28,7 +28,7 @@ pub trait Duplex: AsFd + Send {
     /// The connection has ended, because its device is no longer in use.
     fn review(&mut self) -> io::Result<()>;
 
-    /// Whether accepted bytes still wait for room in the socket.
+    /// Whether accepted bytes still wait for space in the socket.
     fn is_unflushed(&self) -> bool;
 
     /// Whether the socket announces all that follows a receive that did not fill its memory.

@@ -3,7 +3,7 @@
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
-/// The stack size of a pager's thread. Its own loop needs little; the channels it calls need the room.
+/// The stack size of a pager's thread. Its own loop needs little; the channels it calls need the space.
 const STACK_BYTES: usize = 512 << 10;
 
 /// Starts a thread of the pager. If it panics, the process aborts.

@@ -75,7 +75,7 @@ counters! {
     pages_brought_back,
     /// Times that a home node refused pages that were to leave.
     evictions_refused,
-    /// Microseconds that faults waited for room or for a transport buffer.
+    /// Microseconds that faults waited for capacity or for a transport buffer.
     room_wait_us,
     /// Bytes fetched from home nodes.
     bytes_fetched,

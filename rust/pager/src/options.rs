@@ -56,7 +56,7 @@ pub enum Readahead {
     None,
     /// The next pages, when faults come in order or backwards.
     Sequential,
-    /// Also the pages that a walk over every k-th page will touch.
+    /// Also the pages that a scan over every k-th page will touch.
     Strided,
     /// Also the rest of a block of 64 pages in which several pages were touched.
     Dense,
@@ -65,14 +65,14 @@ pub enum Readahead {
 }
 
 impl Readahead {
-    /// The policy for a window of which `room_pages` may be in local memory.
-    pub(crate) fn prefetcher(&self, room_pages: u64) -> Box<dyn Prefetcher> {
+    /// The policy for a window of which `capacity_pages` may be in local memory.
+    pub(crate) fn prefetcher(&self, capacity_pages: u64) -> Box<dyn Prefetcher> {
         match self {
             Self::None => Box::new(NoReadahead),
             Self::Sequential => Box::new(SequentialReadahead::default()),
             Self::Strided => Box::new(StridedReadahead::default()),
-            Self::Dense => Box::new(DenseReadahead::new(room_pages)),
-            Self::Recorded(order) => Box::new(RecordedReadahead::new(Arc::clone(order), room_pages)),
+            Self::Dense => Box::new(DenseReadahead::new(capacity_pages)),
+            Self::Recorded(order) => Box::new(RecordedReadahead::new(Arc::clone(order), capacity_pages)),
         }
     }
 }

@@ -48,13 +48,13 @@ fn read(pager: &Pager, page: u64) -> Vec<u8> {
 
 #[track_caller]
 fn assert_filled(pager: &Pager, pages: u64, random: usize) {
-    // An order without walks, and then one walk.
+    // An order without scans, and then one scan.
     for page in (0..pages).step_by(5).map(|step| step * 1237 % pages).chain(0..pages) {
         assert!(read(pager, page) == content(page + 1, random), "page {page}");
     }
 }
 
-fn plain_pages(pager: &Pager) -> u64 {
+fn uncompressed_pages(pager: &Pager) -> u64 {
     let (start, mut bytes) = (pager.span().base() as u64, 0);
     let found = |start: u64, end: u64| bytes += end - start;
     Pagemap::open().expect("page map").resident(start, start + pager.span().len() as u64, found).expect("scan");
@@ -79,7 +79,7 @@ fn twice_the_budget_needs_no_lender() {
     let Some((pager, _)) = private(PAGES, 0) else { return };
     fill(&pager, PAGES, QUARTER);
     assert_filled(&pager, PAGES, QUARTER);
-    await_that(|| plain_pages(&pager) + pager.compressed().memory_bytes / PAGE as u64 <= LOCAL_PAGES);
+    await_that(|| uncompressed_pages(&pager) + pager.compressed().memory_bytes / PAGE as u64 <= LOCAL_PAGES);
     let compressed = pager.compressed();
     assert!(compressed.bytes > 3 * compressed.memory_bytes, "{compressed:?}");
 }
@@ -99,7 +99,7 @@ fn random_content_that_cannot_leave_keeps_no_other_page_back() {
     let Some((pager, _)) = private(PAGES, 0) else { return };
     let random = |page: u64| if page < LOCAL_PAGES / 8 { ALL } else { 8 };
     (0..PAGES).for_each(|page| page_of(&pager, page).copy_from(&content(page + 1, random(page))));
-    await_that(|| plain_pages(&pager) + pager.compressed().memory_bytes / PAGE as u64 <= LOCAL_PAGES);
+    await_that(|| uncompressed_pages(&pager) + pager.compressed().memory_bytes / PAGE as u64 <= LOCAL_PAGES);
     (0..PAGES).for_each(|page| assert!(read(&pager, page) == content(page + 1, random(page)), "page {page}"));
 }
 
@@ -236,7 +236,7 @@ fn forgotten_pages_leave_the_tier_too() {
     let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
     fill(&pager, PAGES, 8);
     await_that(|| pager.forget(0, PAGES * PAGE as u64).is_ok() && pager.compressed().bytes == 0);
-    assert_eq!(plain_pages(&pager), 0);
+    assert_eq!(uncompressed_pages(&pager), 0);
     assert_filled(&pager, PAGES, 8);
 }
 
@@ -266,7 +266,7 @@ fn damaged_slot_is_an_error_and_not_content() {
 }
 
 #[test]
-fn walk_over_scattered_slots_is_read_ahead() {
+fn scan_over_scattered_slots_is_read_ahead() {
     let Some((pager, _)) = private(PAGES, 2 * PAGES) else { return };
     // Every other page compresses, and so leaves later than its neighbours.
     let random = |page: u64| [QUARTER, ALL][page as usize % 2];
@@ -279,7 +279,7 @@ fn walk_over_scattered_slots_is_read_ahead() {
 }
 
 #[test]
-fn tier_makes_room_for_pages_in_use_that_do_not_compress() {
+fn tier_makes_capacity_for_pages_in_use_that_do_not_compress() {
     let Some((pager, _)) = private(2 * PAGES, 2 * PAGES) else { return };
     let hot = LOCAL_PAGES * 3 / 4;
     (hot..2 * PAGES).for_each(|page| page_of(&pager, page).copy_from(&content(page + 1, QUARTER)));
@@ -340,7 +340,7 @@ fn pages_in_use_stay_while_others_come_and_go() {
         left_again += u64::from(!is_here);
         touch(&pager, hot);
     }
-    // In order of arrival, each would leave once while as many pages come as there is room for.
+    // In order of arrival, each would leave once while as many pages come as there is capacity for.
     let by_arrival = HOT * COLD_TOUCHES / LOCAL_PAGES;
     assert!(left_again < by_arrival * 3 / 4, "{left_again} faults on hot pages, {by_arrival} in order of arrival");
 }

@@ -36,7 +36,7 @@ fn unwritten_page_is_zero_without_payload() {
 }
 
 #[test]
-fn read_ahead_doubles_on_walks_only() {
+fn read_ahead_doubles_on_scans_only() {
     let home = Home::written(1024);
     let Some(pager) = window(&home, RegionMode::Read, &Options { threads: 1, ..options() }) else { return };
     assert_eq!(touch(&pager, 900), 900);
@@ -49,7 +49,7 @@ fn read_ahead_doubles_on_walks_only() {
 }
 
 #[test]
-fn read_ahead_follows_backward_and_strided_walks() {
+fn read_ahead_follows_backward_and_strided_scans() {
     let home = Home::written(4096);
     let Some(pager) = window(&home, RegionMode::Read, &Options { threads: 1, ..options() }) else { return };
     for page in (0..512).rev() {
@@ -102,7 +102,7 @@ fn second_run_fetches_ahead_in_the_order_of_the_first() {
 }
 
 #[test]
-fn read_ahead_survives_slow_walks_and_thread_changes() {
+fn read_ahead_survives_slow_scans_and_thread_changes() {
     const PAGES: u64 = 8192;
     let home = Home::written(PAGES);
     let Some(pager) = window(&home, RegionMode::Read, &Options { threads: 4, ..options() }) else { return };
@@ -284,7 +284,7 @@ fn page_that_becomes_local_during_its_fault_is_zero() {
     else {
         return;
     };
-    // The third touch of a walk is the first to be fetched with others.
+    // The third touch of a scan is the first to be fetched with others.
     assert_eq!([0, 1, 2].map(|page| touch(&pager, page)), [0, 1, 0]);
 }
 

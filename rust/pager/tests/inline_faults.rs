@@ -26,8 +26,8 @@ fn many_threads_touch_pages_in_any_order() {
         }
     });
     assert!(pager.statistics().remote_faults > 0);
-    let walk = home.asked().iter().filter(|(_, count)| *count == 64).count();
-    assert!(walk > 0, "walks are read ahead");
+    let scan = home.asked().iter().filter(|(_, count)| *count == 64).count();
+    assert!(scan > 0, "walks are read ahead");
 }
 
 #[test]

@@ -186,13 +186,13 @@ fn home_error_names_the_node() {
 fn recovered_page_is_flushed() {
     let home = Home::written(64);
     home.forget(6);
-    let walking = Options { fault_deadline: DEADLINE, ..options() };
-    let Some(pager) = window(&home, RegionMode::Exclusive, &walking) else { return };
+    let scanning = Options { fault_deadline: DEADLINE, ..options() };
+    let Some(pager) = window(&home, RegionMode::Exclusive, &scanning) else { return };
     home.stall(true);
     assert!(!try_touch(&pager, 5));
     assert!(!try_touch(&pager, 6));
     home.stall(false);
-    // The walk continues after them. Read-ahead, and the requests for lost pages, bring them back.
+    // The scan continues after them. Read-ahead, and the requests for lost pages, bring them back.
     for page in (0..4).chain(7..20) {
         assert_eq!(touch(&pager, page), page);
     }
@@ -226,16 +226,16 @@ fn recovery_of_lost_pages_forgets_no_fault() {
     assert!(!try_touch(&pager, LOST));
     home.refuses_reads.store(false, Ordering::Relaxed);
 
-    // The last touch of this walk requests pages of the next stretch, whose node also has the lost page.
+    // The last touch of this scan requests pages of the next stretch, whose node also has the lost page.
     let last = 2 * STRETCH_PAGES - 1;
     (last - 2..last).for_each(|page| assert_eq!(touch(&pager, page), page));
     home.stall_pages(STRETCH_PAGES..2 * STRETCH_PAGES);
-    let walk = begin_to_touch(&pager, last);
+    let scan = begin_to_touch(&pager, last);
     let slow = begin_to_touch(&pager, SLOW);
     home.stall_pages(SLOW..SLOW + 1);
     // These pages arrive first. Their node answers again, so the lost page is requested again.
     await_that(|| home.asked().iter().filter(|(first, _)| *first == LOST).count() == 2);
     home.stall(false);
-    await_that(|| walk.is_finished() && slow.is_finished());
-    assert_eq!((walk.join().expect("no panic"), slow.join().expect("no panic")), (last, SLOW));
+    await_that(|| scan.is_finished() && slow.is_finished());
+    assert_eq!((scan.join().expect("no panic"), slow.join().expect("no panic")), (last, SLOW));
 }

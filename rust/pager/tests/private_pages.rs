@@ -115,7 +115,7 @@ fn changed_pages_leave_and_come_back() {
 }
 
 #[test]
-fn scattered_changes_take_little_room() {
+fn scattered_changes_take_little_capacity() {
     let Some(private) = Private::open(usize::MAX) else { return };
     let changed = |page: u64| (page * 7).is_multiple_of(5);
     for page in 0..PAGES {
@@ -156,7 +156,7 @@ fn changed_pages_stay_while_there_is_no_place() {
 }
 
 #[test]
-fn pages_that_bypassed_the_tier_are_compressed_when_room_runs_out() {
+fn pages_that_bypassed_the_tier_are_compressed_when_capacity_runs_out() {
     // One place holds half of the pages uncompressed. `forget` bypasses the tier, as a scan on a fast link does.
     let options = Options { compresses: true, readahead: Readahead::None, ..options() };
     let Some(private) = Private::open_with(1, &options) else { return };

@@ -19,8 +19,8 @@ fn small() -> Options {
     Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), ..options() }
 }
 
-/// A window in which the last pages of a walk in order are resident.
-fn walked(home: &Arc<Home>) -> Option<Pager> {
+/// A window in which the last pages of a scan in order are resident.
+fn scanned(home: &Arc<Home>) -> Option<Pager> {
     let pager = window(home, RegionMode::Exclusive, &small())?;
     for _ in 0..2 {
         assert!((0..PAGES).all(|page| touch(&pager, page) == page));
@@ -35,7 +35,7 @@ fn write_word(pager: &Pager, page: u64, word: u64) {
 #[test]
 fn reading_leaves_nothing_to_send() {
     let home = Home::written(PAGES);
-    let Some(pager) = walked(&home) else { return };
+    let Some(pager) = scanned(&home) else { return };
     // A page that was copied back while it left counts as written.
     let again = pager.counters().pages_brought_back.get() * PAGE as u64;
     assert!(pager.counters().bytes_evicted.get() <= again);
@@ -79,7 +79,7 @@ fn page_that_is_changed_back_after_a_flush_is_sent() {
     let last = PAGES - 300..PAGES;
     for leaves in [false, true] {
         let home = Home::written(PAGES);
-        let Some(pager) = walked(&home) else { return };
+        let Some(pager) = scanned(&home) else { return };
         last.clone().for_each(|page| write_word(&pager, page, 0));
         pager.flush(soon()).expect("flush");
         assert!(last.clone().all(|page| home.first_byte(page) == 0));
@@ -96,7 +96,7 @@ fn page_that_is_changed_back_after_a_flush_is_sent() {
 fn page_that_is_changed_back_after_it_left_is_sent() {
     let last = PAGES - 300..PAGES;
     let home = Home::written(PAGES);
-    let Some(pager) = walked(&home) else { return };
+    let Some(pager) = scanned(&home) else { return };
     let forget = || pager.forget(last.start * PAGE as u64, 300 * PAGE as u64).expect("forget");
     for word in [|_| 0, |page| page] as [fn(u64) -> u64; 2] {
         last.clone().for_each(|page| write_word(&pager, page, word(page)));

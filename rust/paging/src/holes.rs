@@ -31,7 +31,7 @@ impl Holes {
         self.unused_from
     }
 
-    /// Takes `length` bytes; returns where they are. `None` if there is no room.
+    /// Takes `length` bytes; returns where they are. `None` if there is no capacity.
     pub fn take(&mut self, length: u64) -> Option<u64> {
         let hole = self.by_length.range((length, 0)..).next().copied();
         if let Some((hole_length, offset)) = hole {

@@ -66,9 +66,9 @@ impl RecentBlocks {
         self.pairs -= counted * counted.saturating_sub(1) / 2;
     }
 
-    /// Whether they are spread over at most `room` blocks. Of n entries spread evenly over b blocks, n² / 2b pairs lie in one block.
+    /// Whether they are spread over at most `capacity` blocks. Of n entries spread evenly over b blocks, n² / 2b pairs lie in one block.
     /// Few entries elsewhere hardly change that.
-    pub fn fit(&self, room: u64) -> bool {
-        self.count.pow(2) <= (2 * self.pairs).saturating_mul(room)
+    pub fn fit(&self, capacity: u64) -> bool {
+        self.count.pow(2) <= (2 * self.pairs).saturating_mul(capacity)
     }
 }

@@ -1,7 +1,7 @@
 //! Maps an offset in a region to an extent and an offset in it, by arithmetic.
 //!
 //! A region is a sequence of *bands*. Inside a band, stripes alternate over its extents: with `n` extents, stripe `s`
-//! is in extent `(s - first) % n`, as that extent's stripe `(s - first) / n`. If lenders have unequal room, there are
+//! is in extent `(s - first) % n`, as that extent's stripe `(s - first) / n`. If lenders have unequal capacity, there are
 //! several bands, each over the lenders that still have some.
 
 /// One band.

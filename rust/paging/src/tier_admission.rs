@@ -157,7 +157,7 @@ impl Admission {
     /// Whether a block should enter the tier. If that `is_full`, the block displaces older pages. With `packs`,
     /// lenders store those compressed, which shortens their transfers too.
     pub fn admits(&mut self, block: Candidate, is_full: bool, packs: bool) -> bool {
-        // The block takes the room of uncompressed pages, which are then transferred instead.
+        // The block takes the capacity of uncompressed pages, which are then transferred instead.
         let transfers_us = f64::from(block.pages + block.modified) * self.transfer.us() * self.saving.unwrap_or(1.0);
         let hit_us = transfers_us + f64::from(block.faulted) * (self.remote_fault_us() + REMOTE_FAULT_EXTRA_US);
         let hits = (self.restored + ASSUMED_HITS) as f64;

@@ -1,9 +1,9 @@
 //! Decides which part of local memory holds compressed pages.
 //!
 //! Each page of memory that the tier gains holds several compressed pages, so fewer faults wait for a lender. It holds one
-//! plain page less, so more faults go to the tier. Both effects can be observed, as in the adaptive replacement cache
+//! uncompressed page less, so more faults go to the tier. Both effects can be observed, as in the adaptive replacement cache
 //! (Megiddo and Modha, 2003):
-//! * A fault on a page that was compressed just now would not have happened with a little more plain memory.
+//! * A fault on a page that was compressed just now would not have happened with a little more uncompressed memory.
 //!   Nor would one on a page that went straight to a lender just now, because it does not compress.
 //! * A fault on a page that went to a lender lately would have been short with a larger tier.
 //!
@@ -45,14 +45,14 @@ impl TierSize {
         (self.part * limit as f64) as u64
     }
 
-    /// A fault found its page in the tier, and `age` pages had followed it out of plain memory.
+    /// A fault found its page in the tier, and `age` pages had followed it out of uncompressed memory.
     pub fn near_fault(&mut self, age: u64, limit: u64) {
         if (age as f64) < STEP_PART * limit as f64 {
             self.grow(-PAGES_PER_FAULT, limit);
         }
     }
 
-    /// A fault waited for a page that had passed the tier by, and that `age` pages had followed out of plain memory.
+    /// A fault waited for a page that had passed the tier by, and that `age` pages had followed out of uncompressed memory.
     pub fn passed_fault(&mut self, age: u64, waited_us: u64, limit: u64) {
         if (age as f64) < STEP_PART * limit as f64 {
             self.grow(-PAGES_PER_FAULT * far_us(waited_us) / NEAR_US, limit);
@@ -71,7 +71,7 @@ impl TierSize {
         if self.part + needed > PART_MAX + STEP_PART {
             return;
         }
-        // A program that walks round its data gains nothing from a little more, and all from enough. So faults that need a
+        // A program that scans round its data gains nothing from a little more, and all from enough. So faults that need a
         // larger step count too, by their share of it.
         let share = STEP_PART / needed.max(STEP_PART);
         self.grow(PAGES_PER_FAULT * share * saved_us / NEAR_US, limit);
@@ -99,7 +99,7 @@ mod tests {
     #[derive(Clone, Copy)]
     enum Place {
         Untouched,
-        Plain,
+        Uncompressed,
         Tier(u64),
         Away(u64),
     }
@@ -108,11 +108,11 @@ mod tests {
     fn waited_us(trace: &[usize], fixed: Option<f64>) -> f64 {
         let mut size = TierSize::default();
         let mut places = vec![Place::Untouched; trace.iter().max().expect("touches") + 1];
-        let (mut plain, mut tier) = (VecDeque::new(), BTreeMap::new());
+        let (mut uncompressed, mut tier) = (VecDeque::new(), BTreeMap::new());
         let (mut entered, mut left, mut waited) = (0, 0, 0.0);
         for &page in trace {
-            match std::mem::replace(&mut places[page], Place::Plain) {
-                Place::Plain => continue,
+            match std::mem::replace(&mut places[page], Place::Uncompressed) {
+                Place::Uncompressed => continue,
                 Place::Untouched => {}
                 Place::Tier(at) => {
                     tier.remove(&at);
@@ -124,14 +124,14 @@ mod tests {
                     waited += WAITED_US as f64 + FAR_EXTRA_US;
                 }
             }
-            plain.push_back(page);
+            uncompressed.push_back(page);
             let wanted = fixed.map_or(size, |part| TierSize { part }).pages(LIMIT);
-            while plain.len() as u64 + tier.len() as u64 / RATIO > LIMIT {
+            while uncompressed.len() as u64 + tier.len() as u64 / RATIO > LIMIT {
                 if tier.len() as u64 > wanted * RATIO {
                     places[tier.pop_first().expect("it is too large").1] = Place::Away(left);
                     left += 1;
                 } else {
-                    let oldest = plain.pop_front().expect("the tier is not all");
+                    let oldest = uncompressed.pop_front().expect("the tier is not all");
                     places[oldest] = Place::Tier(entered);
                     tier.insert(entered, oldest);
                     entered += 1;

@@ -11,7 +11,7 @@ const PAGES: u64 = 1 << 16;
 struct Window {
     resident: Residency,
     count: u64,
-    room: u64,
+    capacity: u64,
     policy: FarthestFirst,
 }
 
@@ -22,7 +22,7 @@ impl Window {
 
     /// Installs pages of one block, and returns how many were missing.
     fn install(&mut self, pages: Range<u64>) -> u64 {
-        while self.count + BLOCK_PAGES > self.room {
+        while self.count + BLOCK_PAGES > self.capacity {
             self.count -= u64::from(self.resident.remove(self.policy.next().expect("a resident block"), u64::MAX));
         }
         let block = (pages.start / BLOCK_PAGES) as u32;
@@ -35,13 +35,13 @@ impl Window {
 
 /// The faults and the fetched pages of `trace`, after all pages were filled in order.
 fn replay(pages: u64, local_percent: u64, trace: impl Iterator<Item = u64>) -> (u64, u64) {
-    let room = pages * local_percent / 100;
+    let capacity = pages * local_percent / 100;
     let mut window =
-        Window { resident: Residency::new(pages), count: 0, room, policy: FarthestFirst::new(pages / BLOCK_PAGES) };
+        Window { resident: Residency::new(pages), count: 0, capacity, policy: FarthestFirst::new(pages / BLOCK_PAGES) };
     for first in (0..pages).step_by(BLOCK_PAGES as usize) {
         window.install(first..first + BLOCK_PAGES);
     }
-    let (mut prefetcher, mut faults, mut fetched) = (DenseReadahead::new(room), 0, 0);
+    let (mut prefetcher, mut faults, mut fetched) = (DenseReadahead::new(capacity), 0, 0);
     for page in trace {
         if window.has(page) {
             continue;

@@ -19,7 +19,7 @@ impl Cpus {
     /// The CPUs on which the calling thread may run now.
     ///
     /// # Errors
-    /// The machine has more CPUs than the set has room for (1024).
+    /// The machine has more CPUs than the set has space for (1024).
     pub fn allowed() -> io::Result<Self> {
         Ok(Self(sched_getaffinity(None)?))
     }

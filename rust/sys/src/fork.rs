@@ -59,7 +59,7 @@ mod tests {
             unsafe { libc::_exit(i32::from(here.is_this())) };
         }
         let mut status = -1;
-        // SAFETY: `status` has room for what is written, and the child belongs to this process.
+        // SAFETY: `status` has space for what is written, and the child belongs to this process.
         assert_eq!(unsafe { libc::waitpid(child, &raw mut status, 0) }, child);
         assert_eq!((status, here.is_this(), Process::this() == here), (0, true, true));
     }

@@ -319,17 +319,17 @@ impl Span {
 /// Asks the CPU to load the start of these spans into its caches, for a thread that waits for a copy to or from them.
 /// Nothing is touched, so a missing page stays missing.
 pub fn prefetch(spans: &[Span]) {
-    let mut room = PREFETCH_BYTES_MAX;
+    let mut space = PREFETCH_BYTES_MAX;
     for span in spans {
-        let bytes = span.len.min(room);
-        room -= bytes;
+        let bytes = span.len.min(space);
+        space -= bytes;
         #[cfg(target_arch = "x86_64")]
         for line in (0..bytes).step_by(LINE_BYTES) {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
             // SAFETY: this is only a hint to the CPU: it neither faults nor changes anything, at any address.
             unsafe { _mm_prefetch::<_MM_HINT_T0>(span.base.wrapping_add(line).cast()) }
         }
-        if room == 0 {
+        if space == 0 {
             return;
         }
     }

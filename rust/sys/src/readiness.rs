@@ -14,7 +14,7 @@ use crate::clock;
 pub struct Interest {
     /// Bytes to read, or the peer closed.
     pub readable: bool,
-    /// Room to write.
+    /// Space to write.
     pub writable: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct Ready {
 unsafe impl Send for Ready {}
 
 impl Ready {
-    /// Room for `count` tokens in one wait.
+    /// Space for `count` tokens in one wait.
     pub fn with_capacity(count: usize) -> Self {
         Self { events: Vec::with_capacity(count) }
     }
@@ -110,8 +110,8 @@ impl Poller {
             tv_sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: timeout.subsec_nanos().into(),
         });
-        let room = rustix::buffer::spare_capacity(&mut ready.events);
-        match clock::asleep(timeout, || epoll::wait(&self.epoll, room, until.as_ref())) {
+        let space = rustix::buffer::spare_capacity(&mut ready.events);
+        match clock::asleep(timeout, || epoll::wait(&self.epoll, space, until.as_ref())) {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
         }

@@ -27,7 +27,7 @@ pub struct HeldPages {
 }
 
 impl HeldPages {
-    /// Room for `bytes`, or for less if this user has too many large pipes.
+    /// Space for `bytes`, or for less if this user has too many large pipes.
     ///
     /// # Errors
     /// The process has too many files.
@@ -51,7 +51,7 @@ impl HeldPages {
     /// Releases the pages that were held first, and copies their current content.
     ///
     /// # Errors
-    /// Fewer are held than `into` has room for.
+    /// Fewer are held than `into` has space for.
     pub fn release(&self, into: &mut [IoSliceMut<'_>]) -> io::Result<()> {
         let wanted: usize = into.iter().map(|part| part.len()).sum();
         if rustix::io::readv(&self.reader, into)? == wanted { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }

@@ -161,7 +161,7 @@ pub fn shares_cpu<Fd: AsFd>(socket: Fd) -> bool {
 pub struct SendProgress {
     /// Bytes that the peer acknowledged.
     pub acknowledged: u64,
-    /// For how long there were bytes on the way, without the time in which the peer had no room for more.
+    /// For how long there were bytes on the way, without the time in which the peer had no space for more.
     pub busy: Duration,
     /// The fastest round trip.
     pub rtt_min: Duration,

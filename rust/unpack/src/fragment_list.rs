@@ -15,7 +15,7 @@ use std::fmt;
 
 /// Most fragments in one block: what NCCL's plugins use, with 32 KiB of metadata to pass to a device.
 pub const FRAGMENTS_MAX: usize = 2048;
-/// Most bytes in one block. With one fragment per page this is half of [`FRAGMENTS_MAX`], which leaves room for
+/// Most bytes in one block. With one fragment per page this is half of [`FRAGMENTS_MAX`], which leaves space for
 /// half-filled pages.
 pub const SLICE_BYTES_MAX: u64 = 4 << 20;
 /// Largest bounce buffer in bytes: offsets into it have 32 bits, and its length is a multiple of 16.

@@ -206,7 +206,7 @@ impl RdmaDriven {
         Ok(moved)
     }
 
-    /// Posts requests while there is room, and collects finished ones, up to one turn's share.
+    /// Posts requests while there is space, and collects finished ones, up to one turn's share.
     fn carry(&mut self, session: &mut Session, finished: &mut Vec<Finished>) -> Result<bool, VerbsError> {
         let path = &mut session.path;
         let (mut moved, mut taken) = (false, 0);
@@ -297,8 +297,8 @@ impl RdmaDriven {
         {
             self.ask(topic, body, OwnRequest::Key(target));
         }
-        let room: usize = submission.into.iter().map(|span| span.len()).sum();
-        let whole = if header.kind == Kind::Read { room } else { submission.payload.len() };
+        let space: usize = submission.into.iter().map(|span| span.len()).sum();
+        let whole = if header.kind == Kind::Read { space } else { submission.payload.len() };
         self.keys.find(header, &submission.ranges).filter(|_| whole as u64 == header.length)
     }
 }

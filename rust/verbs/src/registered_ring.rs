@@ -18,7 +18,7 @@ use crate::device_in_use::Rail;
 use crate::ffi::{Access, Bounds, Completion, CompletionQueue, MemoryRegion, QueuePair, Remote, Verb, Work};
 use crate::{Status, VerbsError};
 
-/// The size of the ring: room for sixteen of the largest pieces, which is as many reads as a device allows.
+/// The size of the ring: space for sixteen of the largest pieces, which is as many reads as a device allows.
 const RING_BYTES: usize = 4 << 20;
 /// Largest piece in bytes.
 pub const PIECE_BYTES: usize = 256 << 10;
@@ -106,7 +106,7 @@ impl Path {
         Ok(())
     }
 
-    /// Posts a read of `length` bytes. Returns `false` if there is no room now.
+    /// Posts a read of `length` bytes. Returns `false` if there is no space now.
     ///
     /// # Errors
     /// The device's; the path can no longer be used then.
@@ -114,13 +114,13 @@ impl Path {
         if self.reads == self.reads_max {
             return Ok(false);
         }
-        let Some((at, held)) = self.room(length) else { return Ok(false) };
+        let Some((at, held)) = self.space(length) else { return Ok(false) };
         self.post(Verb::Read { address, key }, at, held, length)?;
         self.reads += 1;
         Ok(true)
     }
 
-    /// Posts a write of `length` bytes, which `fill` puts into the ring. Returns `false` if there is no room now.
+    /// Posts a write of `length` bytes, which `fill` puts into the ring. Returns `false` if there is no space now.
     ///
     /// # Errors
     /// As [`Path::read`].
@@ -131,7 +131,7 @@ impl Path {
         length: usize,
         fill: impl FnOnce(Span),
     ) -> Result<bool, VerbsError> {
-        let Some((at, held)) = self.room(length) else { return Ok(false) };
+        let Some((at, held)) = self.space(length) else { return Ok(false) };
         fill(self.part(at, length));
         self.post(Verb::Write { address, key, after_reads: self.reads > 0 }, at, held, length)?;
         Ok(true)
@@ -164,7 +164,7 @@ impl Path {
         self.completions.as_fd()
     }
 
-    /// Frees the oldest piece's room in the ring.
+    /// Frees the oldest piece's space in the ring.
     pub fn take(&mut self) {
         let piece = self.pieces.pop_front().expect("a finished piece was seen");
         assert!(piece.done, "a piece in flight is the device's");
@@ -238,7 +238,7 @@ impl Path {
     }
 
     /// A free position for `length` contiguous bytes, and how many ring bytes they occupy, including skipped ones.
-    fn room(&self, length: usize) -> Option<(usize, usize)> {
+    fn space(&self, length: usize) -> Option<(usize, usize)> {
         assert!(length > 0 && length <= PIECE_BYTES, "a piece has 1 to {PIECE_BYTES} bytes");
         if self.pieces.len() == PIECES_MAX.min(self.rail.device().port().work_max.max(1) as usize) {
             return None;

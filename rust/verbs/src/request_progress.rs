@@ -32,7 +32,7 @@ impl Progress {
         Self { key, length, posted: 0, range: 0, within: 0, taken: 0 }
     }
 
-    /// Posts its next pieces while there is room. Returns whether all of it has been posted.
+    /// Posts its next pieces while there is space. Returns whether all of it has been posted.
     pub fn issue(
         &mut self,
         path: &mut Path,

@@ -11,7 +11,7 @@ use crate::WireError;
 
 /// The size of a record's head in bytes.
 pub const RECORD_HEAD_BYTES: usize = 8;
-/// Most bytes that one record stands for. The receiver needs room for no more, whatever a peer sends.
+/// Most bytes that one record stands for. The receiver needs space for no more, whatever a peer sends.
 pub const RECORD_BYTES_MAX: usize = 64 << 10;
 
 /// The bit of the length that says that the bytes are compressed with Zstandard.

@@ -30,7 +30,7 @@ pub enum Kind {
     Write = 4,
     /// Everything except bulk data; `tag` is the topic.
     Message = 5,
-    /// Gives a sender room for more.
+    /// Gives a sender space for more.
     Credit = 6,
     /// Cancels a request; `tag` names it.
     Cancel = 7,

@@ -73,16 +73,16 @@ def assert_same(found: Any, expected: Any) -> None:
         assert found.tobytes() == expected.tobytes() or repr(found.tolist()) == repr(expected.tolist())
 
 
-def random_array(shape: tuple[int, ...], dtype: np.dtype, chance: np.random.Generator) -> np.ndarray:
+def random_array(shape: tuple[int, ...], dtype: np.dtype, rng: np.random.Generator) -> np.ndarray:
     """Bytes that are valid in every dtype: as a character, as a boolean, and in either byte order."""
     array = np.zeros(shape, dtype)
     if dtype.names:
         for name in dtype.names:
-            array[name] = random_array(array[name].shape, array[name].dtype, chance)
+            array[name] = random_array(array[name].shape, array[name].dtype, rng)
     elif dtype.kind == "V":
-        array.reshape(-1).view("u1")[:] = chance.integers(256, size=array.nbytes)
+        array.reshape(-1).view("u1")[:] = rng.integers(256, size=array.nbytes)
     else:
-        array[...] = chance.integers(2 if dtype.kind == "b" else 100, size=shape).astype(dtype)
+        array[...] = rng.integers(2 if dtype.kind == "b" else 100, size=shape).astype(dtype)
     return array
 
 
@@ -91,8 +91,8 @@ def test_reads_and_assignments_match_numpy(pool: Pool, count: int) -> None:
     @examples(count)
     @given(st.data(), DTYPES, npst.array_shapes(min_dims=0, max_dims=4, min_side=0, max_side=5))
     def compare(data: st.DataObject, dtype: np.dtype, shape: tuple[int, ...]) -> None:
-        chance = np.random.default_rng(0)
-        remote, local = pool.cluster.array("x", shape, dtype), random_array(shape, dtype, chance)
+        rng = np.random.default_rng(0)
+        remote, local = pool.cluster.array("x", shape, dtype), random_array(shape, dtype, rng)
         try:
             remote[...] = local
             for index in data.draw(st.lists(indices(shape), min_size=12, max_size=12)):
@@ -102,7 +102,7 @@ def test_reads_and_assignments_match_numpy(pool: Pool, count: int) -> None:
                 assert_same(outcome(remote.__getitem__, index), expected)
                 if not isinstance(expected, type):
                     value_shape = data.draw(st.sampled_from([expected.shape, expected.shape[1:], ()]))
-                    local[index] = remote[index] = random_array(value_shape, dtype, chance)
+                    local[index] = remote[index] = random_array(value_shape, dtype, rng)
                     assert_same(remote[...], local)
         finally:
             remote.delete()
@@ -174,19 +174,19 @@ def test_values_are_cast_and_broadcast_as_by_numpy(pool: Pool) -> None:
 def test_selections_span_lenders_frames_and_parts(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.client.arrays.copying._PART_BYTES_MAX", 1_000_003)
     monkeypatch.setattr("weft.client.arrays.spans._WINDOW_BYTES", 100_003)
-    chance, shape = np.random.default_rng(1), (41, 3_001, 23)
+    rng, shape = np.random.default_rng(1), (41, 3_001, 23)
     remote, local = pool.cluster.array("x", shape, "i4", replicas=2), np.zeros(shape, "i4")
-    rows = chance.integers(-3_001, 3_001, size=2_000)
+    rows = rng.integers(-3_001, 3_001, size=2_000)
     every = np.s_[:]
     for index in [
         *(..., np.s_[::-1], np.s_[..., 5], np.s_[:, ::2], np.s_[..., ::-3], np.s_[3:, ::-1, 2:19], np.s_[7, :, 1:]),
-        *((every, rows), (rows % 41, every, rows % 23), chance.random(shape[:2]) < 0.3, chance.random(shape) < 0.05),
+        *((every, rows), (rows % 41, every, rows % 23), rng.random(shape[:2]) < 0.3, rng.random(shape) < 0.05),
     ]:
-        local[index] = remote[index] = chance.integers(1 << 31, size=local[index].shape)
+        local[index] = remote[index] = rng.integers(1 << 31, size=local[index].shape)
         assert np.array_equal(remote[index], local[index])
         assert np.array_equal(remote, local)
     flat = pool.cluster.array("flat", 3_000_017, "u2")
-    flat[:] = expected = chance.integers(1 << 16, size=len(flat))
+    flat[:] = expected = rng.integers(1 << 16, size=len(flat))
     for index in (np.s_[::-1], np.s_[5::7], np.s_[-2::-31]):
         assert np.array_equal(flat[index], expected[index])
 
@@ -199,17 +199,17 @@ def test_spans_give_what_named_runs_give(pool: Pool, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr("weft.client.arrays.spans._WINDOW_BYTES", 256)
     monkeypatch.setattr("weft.client.arrays.spans._SPANNED_RUN_BYTES_MAX", 100)
     monkeypatch.setattr("weft.client.arrays.spans._TAKEN_MAX", 7)
-    shape, chance, every = (5, 7, 4, 6), np.random.default_rng(2), np.s_[:]
+    shape, rng, every = (5, 7, 4, 6), np.random.default_rng(2), np.s_[:]
     for number, dtype in enumerate(["u1", "V3", "f8", "c16"]):
-        remote, local = pool.cluster.array(f"x{number}", shape, dtype), random_array(shape, np.dtype(dtype), chance)
+        remote, local = pool.cluster.array(f"x{number}", shape, dtype), random_array(shape, np.dtype(dtype), rng)
         remote[...] = local
         for _ in range(60):
-            listed = chance.integers(-4, 4, size=(4, chance.integers(1, 9)))
+            listed = rng.integers(-4, 4, size=(4, rng.integers(1, 9)))
             choices = [[every, np.s_[::-1], np.s_[1::2], np.s_[::-3], 2, positions] for positions in listed]
-            index = tuple(items[chance.integers(len(items))] for items in choices)
+            index = tuple(items[rng.integers(len(items))] for items in choices)
             assert_same(remote[index], local[index])
         for axes in range(1, 5):
-            mask = chance.random(shape[:axes]) < chance.random()
+            mask = rng.random(shape[:axes]) < rng.random()
             assert_same(remote[mask], local[mask])
             assert_same(remote[np.asfortranarray(mask), ...], local[mask])
 
@@ -219,7 +219,7 @@ def test_dense_selections_take_few_requests_and_sparse_ones_few_bytes(
 ) -> None:
     remote, local = pool.cluster.array("x", (1 << 19, 4), "i4"), np.arange(1 << 21, dtype="i4").reshape(-1, 4)
     remote[...] = local
-    link, read, reads, chance = remote._link, remote._link.read, [], np.random.default_rng(3)
+    link, read, reads, rng = remote._link, remote._link.read, [], np.random.default_rng(3)
 
     def counted(ranges: Any, start: int, into: memoryview) -> None:
         reads.append((len(into) // ranges[2], len(into)))
@@ -233,7 +233,7 @@ def test_dense_selections_take_few_requests_and_sparse_ones_few_bytes(
         return np.sum(reads, axis=0).tolist()
 
     monkeypatch.setattr(link, "read", counted)
-    shuffled = chance.permutation(len(local))
+    shuffled = rng.permutation(len(local))
     for index in (local % 2 == 0, shuffled, (shuffled, 1), np.s_[:, [3, 0]], np.s_[::2, ::2], np.s_[::-1]):
         runs, size_bytes = cost(index, 1e9)
         assert runs == 1

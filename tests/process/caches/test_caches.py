@@ -75,7 +75,7 @@ def test_block_larger_than_a_frame_is_moved_whole(pool: Pool, cache: weft.Cache)
     pool.lend("large", 512)
     block, keys = np.arange((64 * MIB + 4_104) // 8), (f"large {number}" for number in range(20))
     with pool.cluster.cache(cache.name, timeout=PATIENT_S) as anew:
-        # The other two lenders have no room for it.
+        # The other two lenders have no space for it.
         key = next(key for key in keys if anew.write(key, block))
         assert anew.read(key) == memoryview(block).cast("B")
 

@@ -81,7 +81,7 @@ def test_chain_is_founded_from_a_data_directory_of_0_4(tmp_path):
             for name in ("before-a-snapshot", "after-it"):
                 released.post("/state/snapshot", {})
                 released.post("/object/register", {"hash": name, "size": 4}, **{"weft-request-id": name})
-            assert "is held by process" in weft(first, "chain", "found", "x", *spelled(chain), WEFT_CHAIN="").stderr
+            assert "is held by process" in weft(first, "chain", "found", "x", *formatted(chain), WEFT_CHAIN="").stderr
             before = released.get("/state")
         assert f"position {before['position']};" in chain.found()
         chain.start()
@@ -116,7 +116,7 @@ def test_chain_of_0_5_is_upgraded_by_founding_again(tmp_path):
 def test_chain_is_founded_from_a_shared_journal_once_nobody_writes_it(tmp_path, postgres_server):
     journal = {"WEFT_JOURNAL": f"{postgres_server.url}?schema=founding", "WEFT_SECRET": "s" * 40}
     with RealChain(tmp_path) as chain:
-        first, found = chain.members[0], ("chain", "found", str(chain.file), *spelled(chain))
+        first, found = chain.members[0], ("chain", "found", str(chain.file), *formatted(chain))
         with Coordinator(first.directory, **journal) as writer:
             writer.post("/object/register", {"hash": "kept", "size": 1}).raise_for_status()
         assert "set WEFT_JOURNAL as then" in weft(first, *found).stderr
@@ -150,8 +150,8 @@ def test_members_change_by_founding_again(tmp_path):
         assert "writes would be lost" in weft(chain.members[0], "coordinator", WEFT_CHAIN=str(old_file)).stderr
 
 
-def spelled(chain):
-    return [member.spelled for member in chain.members]
+def formatted(chain):
+    return [member.formatted for member in chain.members]
 
 
 def test_wrong_founding_is_refused(tmp_path):

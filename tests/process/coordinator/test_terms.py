@@ -24,7 +24,7 @@ pytestmark = pytest.mark.process
 LEASE_MS = 1_000
 # Four leases, and what a busy machine adds.
 TAKEOVER_S_MAX = 10.0
-"""One lease, one check of the log and one append, with room for a machine with two processors and other work."""
+"""One lease, one check of the log and one append, with space for a machine with two processors and other work."""
 on_one_journal = pytest.mark.parametrize(
     "start", ["nats", pytest.param("postgres", marks=pytest.mark.long)], indirect=True
 )

@@ -90,12 +90,12 @@ def test_concurrent_readers_fetch_each_byte_once(pool: Pool, file: Path, calls: 
 
 
 def test_any_range_is_right_and_a_small_one_moves_one_block(pool: Pool, file: Path, calls: Counter[str]) -> None:
-    system, chance = cached(pool), random.Random(1)
+    system, rng = cached(pool), random.Random(1)
     assert (system.cat_file(file, 5 * MIB, 5 * MIB + 4096), calls["bytes"]) == (CONTENT[5 * MIB :][:4096], BLOCK_BYTES)
     with system.open(file) as opened:
         for _ in range(300):
-            offset = opened.seek(chance.choice([opened.tell(), chance.randrange(10 * MIB)]))
-            size = chance.choice([0, 1, 5000, BLOCK_BYTES, 5 * MIB])
+            offset = opened.seek(rng.choice([opened.tell(), rng.randrange(10 * MIB)]))
+            size = rng.choice([0, 1, 5000, BLOCK_BYTES, 5 * MIB])
             assert opened.read(size) == CONTENT[offset : offset + size]
         opened.seek(-9, os.SEEK_END)
         with pickle.loads(pickle.dumps(opened)) as again:
@@ -253,7 +253,7 @@ def test_claim_of_a_killed_reader_expires_and_that_of_a_slow_one_does_not(
 
 def test_half_of_a_dataset_stays_until_another_is_read(pool: Pool, tmp_path: Path, calls: Counter[str]) -> None:
     pool.cluster.cache("half", "8MiB")
-    system, chance = cached(pool, cache="half", immutable=True), random.Random(1)
+    system, rng = cached(pool, cache="half", immutable=True), random.Random(1)
 
     def hit_rates(name: str, count: int) -> Iterator[float]:
         paths = [tmp_path / name / str(number) for number in range(count)]
@@ -262,7 +262,7 @@ def test_half_of_a_dataset_stays_until_another_is_read(pool: Pool, tmp_path: Pat
             path.write_bytes(CONTENT[:32768])
         for _ in range(5):
             calls.clear()
-            chance.shuffle(paths)
+            rng.shuffle(paths)
             assert all(system.cat_file(path) == CONTENT[:32768] for path in paths)
             yield 1 - calls["open"] / count
 

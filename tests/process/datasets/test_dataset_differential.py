@@ -43,9 +43,9 @@ def test_cache_gives_what_the_source_gives(
     for seed in (seed for seed in SEEDS if seed % 10 in digits):
         with tempfile.TemporaryDirectory(dir=server.files if server else os.environ.get("SOURCE_FOLDER")) as folder:
             print(f"SEED={seed}")
-            chance = random.Random(seed)
+            rng = random.Random(seed)
             try:
-                Comparison(pool, kind(Path(folder), chance, server), chance, mounter, tmp_path).run()
+                Comparison(pool, kind(Path(folder), rng, server), rng, mounter, tmp_path).run()
             except AssertionError as error:
                 print(f"differs: {error}")
                 failures.append(seed)

@@ -199,12 +199,12 @@ def test_no_read_is_wrong_or_fails_while_files_change_and_the_cluster_dies(
         return 8 * random.Random(number).randrange(1, 300_000)
 
     def change() -> None:
-        chance = random.Random(0)
+        rng = random.Random(0)
         for number in range(1, 1 << 30):
             # The later files change seldom, so that they are cached.
             path, kind = (
-                source / names[number - 1 if number <= 6 else min(chance.choices(range(6), k=3))],
-                chance.random(),
+                source / names[number - 1 if number <= 6 else min(rng.choices(range(6), k=3))],
+                rng.random(),
             )
             if kind < 0.5 or not path.exists():
                 (source / "new").write_bytes(version_of(number, first_size(number)))
@@ -220,10 +220,10 @@ def test_no_read_is_wrong_or_fails_while_files_change_and_the_cluster_dies(
                 return
 
     def read(folder: Path, seed: int) -> int:
-        chance, count = random.Random(seed), 0
+        rng, count = random.Random(seed), 0
         while time.monotonic() < ends_s:
-            with suppress(FileNotFoundError), (folder / chance.choice(names)).open("rb") as file:
-                content = file.read(chance.choice([8, MIB])) + file.read()
+            with suppress(FileNotFoundError), (folder / rng.choice(names)).open("rb") as file:
+                content = file.read(rng.choice([8, MIB])) + file.read()
                 number = int.from_bytes(content[:8], "little") >> 32
                 assert len(content) >= first_size(number)
                 assert content == version_of(number, len(content))

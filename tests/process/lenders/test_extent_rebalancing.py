@@ -50,9 +50,9 @@ class SlowPath:
 
 def read_us(memory: Attachment, offsets: range) -> float:
     """Return the median time of reading random pages."""
-    chance, times = random.Random(1), []
+    rng, times = random.Random(1), []
     for _ in range(200):
-        offset = chance.choice(offsets)
+        offset = rng.choice(offsets)
         began_s = time.perf_counter()
         memory.read(offset, 1)
         times.append(1e6 * (time.perf_counter() - began_s))

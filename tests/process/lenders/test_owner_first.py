@@ -110,12 +110,12 @@ def written_bytes(node: DemoNode) -> int:
 
 def compare_with_copy(region: weft.Region, content: bytes, stop: threading.Event) -> int:
     """Write and read a region and a copy in ordinary memory alike, until `stop`. Return the number of wrong words."""
-    copy, chance, wrong = np.frombuffer(content, "u8").copy(), np.random.default_rng(1), 0
+    copy, rng, wrong = np.frombuffer(content, "u8").copy(), np.random.default_rng(1), 0
     with region.attach("exclusive", local="8MiB") as memory:
         table = memory.numpy("u8")
         while not stop.wait(0.01):
-            written, read = chance.integers(len(copy), size=(2, 100))
-            table[written] = copy[written] = chance.integers(1 << 62, size=100, dtype="u8")
+            written, read = rng.integers(len(copy), size=(2, 100))
+            table[written] = copy[written] = rng.integers(1 << 62, size=100, dtype="u8")
             wrong += int((table[read] != copy[read]).sum())
             memory.flush()
         del table

@@ -130,7 +130,7 @@ def test_drain_keeps_flushed_content_until_next_flush(three: Pool) -> None:
         assert memory.read(0, len(content)) == content
 
 
-def test_drain_reports_regions_without_room_elsewhere(pool: Pool) -> None:
+def test_drain_reports_regions_without_space_elsewhere(pool: Pool) -> None:
     pool.cluster.region("far", size=96 * MIB).wait_ready()
     failed = pool.command("node", "drain", "b", "--wait")
     assert failed.exit_code == 1
@@ -185,7 +185,7 @@ def test_rolling_restart_loses_nothing(three: Pool) -> None:
     with region.attach("read") as memory:
         assert memory.read(0, len(content)) == content
     for node in three.nodes.values():
-        node.child.kill()  # Otherwise the last ones wait for room elsewhere.
+        node.child.kill()  # Otherwise the last ones wait for space elsewhere.
 
 
 def test_region_is_loaded_copied_and_saved(pool: Pool, tmp_path: Path) -> None:

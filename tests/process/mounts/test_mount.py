@@ -348,10 +348,10 @@ def test_names_like_those_of_weft_are_kept_or_refused(folder: Path) -> None:
         (folder / "objects/.weft").mkdir()
 
 
-def test_room_is_that_of_the_disks(folder: Path) -> None:
-    room = os.statvfs(folder / "objects")
+def test_space_is_that_of_the_disks(folder: Path) -> None:
+    space = os.statvfs(folder / "objects")
     disk = os.statvfs(tempfile.gettempdir())
-    assert room.f_bavail * room.f_frsize > disk.f_bavail * disk.f_frsize / 10
+    assert space.f_bavail * space.f_frsize > disk.f_bavail * disk.f_frsize / 10
     memory = os.statvfs(folder / "regions")
     assert memory.f_blocks * memory.f_frsize <= 64 * MIB
 

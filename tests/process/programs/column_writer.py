@@ -25,10 +25,10 @@ def allowed_values(log: Path) -> defaultdict[int, list[int]]:
 def main(name: str, column: int, rows: int, log: Path) -> None:
     array, allowed = weft.connect().array(name), allowed_values(log)
     value = max((max(values) for values in allowed.values()), default=0)
-    chance = random.Random(f"{column} {value}")
+    rng = random.Random(f"{column} {value}")
     with log.open("ab", buffering=0) as file:
         while True:
-            block, value = chance.randrange(len(array) // rows), value + 1
+            block, value = rng.randrange(len(array) // rows), value + 1
             index = slice(block * rows, (block + 1) * rows), column
             found = array[index]
             assert np.isin(found, allowed[block]).all(), f"block {block} has {set(found)}, not {allowed[block]}"

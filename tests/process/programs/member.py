@@ -45,10 +45,10 @@ class Load:
         return f"{self.rounds} rounds, {len(self.failures)} failed {self.failures[:3]}"
 
     def _work(self, index: int) -> None:
-        chance = random.Random(index)
+        rng = random.Random(index)
         while not self._stopped.is_set():
             try:
-                self._round(index, chance)
+                self._round(index, rng)
             except Exception as error:
                 with self._lock:
                     self.failures.append(f"{type(error).__name__}: {error}")
@@ -57,9 +57,9 @@ class Load:
             # Heartbeats and other threads of this process need time as well.
             time.sleep(0.005)
 
-    def _round(self, index: int, chance: random.Random) -> None:
+    def _round(self, index: int, rng: random.Random) -> None:
         first = index * CHUNKS * CHUNK
-        written = [chance.randbytes(CHUNK) for _ in range(CHUNKS)]
+        written = [rng.randbytes(CHUNK) for _ in range(CHUNKS)]
         read = [bytearray(CHUNK) for _ in range(CHUNKS)]
         places = [first + number * CHUNK for number in range(CHUNKS)]
         if index % 2:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 BLOCK = 256 << 10
 name, kind, number = sys.argv[1], sys.argv[2], int(sys.argv[3]) if sys.argv[3:] else 0
-chance = random.Random(name)
+rng = random.Random(name)
 
 
 def rounds():
@@ -28,16 +28,16 @@ def rounds():
 
 def job():
     """For `weft run`: reads and rewrites NUMBER MiB, sometimes in a forked child."""
-    blocks = [bytearray(chance.randbytes(BLOCK)) for _ in range(number * 4)]
+    blocks = [bytearray(rng.randbytes(BLOCK)) for _ in range(number * 4)]
     sums = [zlib.crc32(block) for block in blocks]
     for count in rounds():
-        index = chance.randrange(len(blocks))
+        index = rng.randrange(len(blocks))
         if count % 100 == 50:
             if (child := os.fork()) == 0:
                 os._exit(zlib.crc32(blocks[index]) != sums[index])
             assert os.waitpid(child, 0)[1] == 0
         assert zlib.crc32(blocks[index]) == sums[index]
-        blocks[index][:] = content = chance.randbytes(BLOCK)
+        blocks[index][:] = content = rng.randbytes(BLOCK)
         sums[index] = zlib.crc32(content)
     assert [zlib.crc32(block) for block in blocks] == sums
 
@@ -51,7 +51,7 @@ def array():
     shared = weft.connect(outage_timeout=600).array("shared")
     expected = numpy.zeros(shared.shape[1], shared.dtype)
     for count in rounds():
-        written, read = (slice(start := chance.randrange(len(expected)), start + 20_000) for _ in range(2))
+        written, read = (slice(start := rng.randrange(len(expected)), start + 20_000) for _ in range(2))
         shared[number, written] = expected[written] = count
         assert (shared[number, read] == expected[read]).all()
     assert (shared[number] == expected).all()
@@ -65,9 +65,9 @@ def mapping():
     with region.attach("exclusive", local=32 * BLOCK) as memory:
         mapped = memory.numpy("u1")
         for count in rounds():
-            part = slice(start := chance.randrange(64) * BLOCK, start + BLOCK)
+            part = slice(start := rng.randrange(64) * BLOCK, start + BLOCK)
             assert (mapped[part].tobytes() if count % 2 else memory.read(start, BLOCK)) == expected[part]
-            expected[part] = content = chance.randbytes(BLOCK)
+            expected[part] = content = rng.randbytes(BLOCK)
             mapped[part] = memoryview(content)
             if count % 20 == 0:
                 memory.flush()
@@ -78,7 +78,7 @@ def mapping():
 
 def dataset():
     """Reads files through a mounted dataset cache, past the page cache."""
-    contents = {f"{index}.bin": chance.randbytes(BLOCK) for index in range(32)}
+    contents = {f"{index}.bin": rng.randbytes(BLOCK) for index in range(32)}
     source, mounted = Path("source"), Path("mounted")
     source.mkdir(), mounted.mkdir()
     for file, content in contents.items():
@@ -87,7 +87,7 @@ def dataset():
     subprocess.run(["weft", "mount", "--background", "--source", source.absolute(), mounted], check=True)
     try:
         for _ in rounds():
-            with (mounted / (file := chance.choice(list(contents)))).open("rb") as opened:
+            with (mounted / (file := rng.choice(list(contents)))).open("rb") as opened:
                 os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 assert opened.read() == contents[file]
     finally:

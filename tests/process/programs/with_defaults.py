@@ -58,13 +58,13 @@ def create(_):
 
 def busy(number):
     """Writes its own column, and rows that the others write too."""
-    chance = np.random.default_rng()
+    rng = np.random.default_rng()
     for turn, acknowledge in turns("busy", number):
         with suppress(WeftError):
             x = cluster.array("busy")
             x[:, number] = turn
             acknowledge()
-            x[chance.integers(ROWS), SHARED] = chance.integers(1 << 62, size=ROW - SHARED.start)
+            x[rng.integers(ROWS), SHARED] = rng.integers(1 << 62, size=ROW - SHARED.start)
             require((x[:, number] == turn).all(), f"column {number} has lost write {turn}")
 
 

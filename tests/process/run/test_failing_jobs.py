@@ -166,10 +166,10 @@ def test_one_call_saves_more_than_fits(pool, in_200_mib, tmp_path, save):
 
 
 def test_replicas_fill_the_smaller_of_unequal_lenders(pool):
-    room_mib = min(member.lend_bytes for member in pool.cluster.describe().members if member.lend_bytes) >> 20
+    space_mib = min(member.lend_bytes for member in pool.cluster.describe().members if member.lend_bytes) >> 20
     pool.lend("large", 1024)
     pool.cluster.region("taken", size="8MiB", replicas=2)
-    job = start(pool, "--local 16MiB --remote 1GiB --replicas 3", sys.executable, "-c", FILL.format(room_mib - 16))
+    job = start(pool, "--local 16MiB --remote 1GiB --replicas 3", sys.executable, "-c", FILL.format(space_mib - 16))
     assert finish(job) == []
 
 

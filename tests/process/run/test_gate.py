@@ -57,7 +57,7 @@ def output_of(pool: Pool, *command: str, **settings: str) -> list[str]:
 
 
 @pytest.fixture(autouse=True)
-def room(pool):
+def space(pool):
     pool.lend("large", 512)
 
 
@@ -161,7 +161,7 @@ def test_what_cannot_be_pinned_brings_all_memory_back(pool, program, case, cause
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a cgroup")
-def test_without_room_an_unknown_ioctl_fails_and_a_raw_clone_stops_the_program(pool, program):
+def test_without_space_an_unknown_ioctl_fails_and_a_raw_clone_stops_the_program(pool, program):
     group = new_group(f"weft-test-{os.getpid()}")
     group.make(96 << 20)
     try:

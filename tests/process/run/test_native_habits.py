@@ -10,7 +10,7 @@ import pytest
 from tests.process.conftest import PROGRAMS, lines_of_program
 from tests.process.run.test_gate import natively, output_of
 from tests.process.run.test_gate import pytestmark as of_gate
-from tests.process.run.test_gate import room as room
+from tests.process.run.test_gate import space as space
 from tests.process.run.test_preload import WHOLE_S, start
 
 pytestmark = [*of_gate, pytest.mark.timeout(600)]

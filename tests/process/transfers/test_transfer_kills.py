@@ -58,7 +58,7 @@ while True:
 
 
 @pytest.fixture
-def chance() -> random.Random:
+def rng() -> random.Random:
     seed = int(os.environ.get("WEFT_TEST_SEED", random.randrange(2**32)))
     print(f"seed {seed}")
     return random.Random(seed)
@@ -115,14 +115,14 @@ class Load:
             return self.peer.read_now(self.advert, into, offset=place, timeout=TIMEOUT_S)
         return self.peer.read(self.advert, into, offset=place, timeout=TIMEOUT_S).wait()
 
-    def _run(self, number: int, chance: random.Random) -> None:
+    def _run(self, number: int, rng: random.Random) -> None:
         place, into = number * SLICE, memoryview(bytearray(SLICE))
         while not self._stop.is_set():
-            data = chance.randbytes(chance.choice([1, 4096, 70_000, SLICE]))
-            if not self._timed(partial(self._write, chance.randrange(3), data, place)):
+            data = rng.randbytes(rng.choice([1, 4096, 70_000, SLICE]))
+            if not self._timed(partial(self._write, rng.randrange(3), data, place)):
                 continue
             part = into[: len(data)]
-            if self._timed(partial(self._read, chance.randrange(2), part, place)) and part != data:
+            if self._timed(partial(self._read, rng.randrange(2), part, place)) and part != data:
                 self.wrong.append("a read differs from the acknowledged write")
 
     def end(self) -> None:
@@ -139,14 +139,14 @@ def start_partner(crew: Crew, transport: str, name: str) -> tuple[Child, bytes, 
     return child, bytes.fromhex(metadata), weft.Advert(bytes.fromhex(advert))
 
 
-def test_calls_to_stopped_owner_meet_deadlines(crew: Crew, chance: random.Random, transport: str) -> None:
+def test_calls_to_stopped_owner_meet_deadlines(crew: Crew, rng: random.Random, transport: str) -> None:
     child, metadata, advert = start_partner(crew, transport, "owner")
     with Endpoint.listen(secret=b"tests", transport=transport) as endpoint:
-        load = Load(endpoint.connect(metadata), advert, chance.randrange(2**32))
+        load = Load(endpoint.connect(metadata), advert, rng.randrange(2**32))
         for _ in range(6):
-            time.sleep(chance.uniform(0.01, 0.15))
+            time.sleep(rng.uniform(0.01, 0.15))
             stop(child)
-            time.sleep(chance.choice([0.01, 0.1, 0.7]))
+            time.sleep(rng.choice([0.01, 0.1, 0.7]))
             child.process.send_signal(signal.SIGCONT)
         before, deadline = load.done, time.monotonic() + 20
         while load.done < before + 20 and time.monotonic() < deadline:
@@ -156,13 +156,13 @@ def test_calls_to_stopped_owner_meet_deadlines(crew: Crew, chance: random.Random
         assert (plugin_bytes(endpoint) > 0) == (transport == "tcpx")
 
 
-def test_killed_owner_fails_transfers_and_can_be_replaced(crew: Crew, chance: random.Random, transport: str) -> None:
+def test_killed_owner_fails_transfers_and_can_be_replaced(crew: Crew, rng: random.Random, transport: str) -> None:
     with Endpoint.listen(secret=b"tests", transport=transport) as endpoint:
         for life in range(4):
             child, metadata, advert = start_partner(crew, transport, f"owner {life}")
             with endpoint.connect(metadata) as peer:
-                load = Load(peer, advert, chance.randrange(2**32))
-                time.sleep(chance.uniform(0.0, 0.25))
+                load = Load(peer, advert, rng.randrange(2**32))
+                time.sleep(rng.uniform(0.0, 0.25))
                 child.kill()
                 killed, failed = time.monotonic(), load.failed
                 while load.failed < failed + WRITERS and time.monotonic() < killed + 20:
@@ -172,7 +172,7 @@ def test_killed_owner_fails_transfers_and_can_be_replaced(crew: Crew, chance: ra
         assert endpoint.status().transfers == 0
 
 
-def test_killed_writers_change_only_their_own_slices(crew: Crew, chance: random.Random, transport: str) -> None:
+def test_killed_writers_change_only_their_own_slices(crew: Crew, rng: random.Random, transport: str) -> None:
     memory = bytearray(b"\xff") * (6 * SLICE)
     with Endpoint.listen(secret=b"tests", transport=transport) as owner, owner.register(memory) as registered:
         advert = registered.advertise().encode().hex()
@@ -187,16 +187,16 @@ def test_killed_writers_change_only_their_own_slices(crew: Crew, chance: random.
         with Endpoint.listen(secret=b"tests", transport=transport) as other, other.connect(owner.metadata) as peer:
             right = weft.Advert(bytes.fromhex(advert))
             for round_ in range(8):
-                number = chance.choice([1, 2, 4])
-                time.sleep(chance.uniform(0.0, 0.05))
-                if chance.random() < 0.5:
+                number = rng.choice([1, 2, 4])
+                time.sleep(rng.uniform(0.0, 0.05))
+                if rng.random() < 0.5:
                     stop(writers[number])
-                    time.sleep(chance.uniform(0.0, 0.2))
+                    time.sleep(rng.uniform(0.0, 0.2))
                     writers[number].process.send_signal(signal.SIGCONT)
                 else:
                     writers[number].kill()
                     writers[number] = writer(number)
-                data, back = chance.randbytes(SLICE), bytearray(SLICE)
+                data, back = rng.randbytes(SLICE), bytearray(SLICE)
                 started = time.monotonic()
                 peer.write_now(right, data, offset=3 * SLICE)
                 peer.read_now(right, back, offset=3 * SLICE)
@@ -236,15 +236,15 @@ with Endpoint.listen(secret=b"tests", name="mirror", transport=sys.argv[1]) as e
 """
 
 
-def test_stopped_peer_echoes_messages_whole_and_in_order(crew: Crew, chance: random.Random, transport: str) -> None:
+def test_stopped_peer_echoes_messages_whole_and_in_order(crew: Crew, rng: random.Random, transport: str) -> None:
     child = crew.start("mirror", "-c", MIRROR, transport)
     metadata = bytes.fromhex(child.line_with("mirror ", 30).split()[1])
     over = threading.Event()
 
     def stop_repeatedly() -> None:
-        while not over.wait(chance.uniform(0.02, 0.2)):
+        while not over.wait(rng.uniform(0.02, 0.2)):
             stop(child)
-            time.sleep(chance.choice([0.005, 0.1, 0.5]))
+            time.sleep(rng.choice([0.005, 0.1, 0.5]))
             child.process.send_signal(signal.SIGCONT)
 
     with Endpoint.listen(secret=b"tests", transport=transport) as endpoint, endpoint.connect(metadata) as peer:
@@ -261,7 +261,7 @@ def test_stopped_peer_echoes_messages_whole_and_in_order(crew: Crew, chance: ran
                 if whole >= 10 and quiet and last == number - 1:
                     break
                 assert time.monotonic() < ends + 20, f"only {whole} came back"
-                sent[number] = struct.pack("<Q", number) + chance.randbytes(chance.choice([1, 5_000, 200_000]))
+                sent[number] = struct.pack("<Q", number) + rng.randbytes(rng.choice([1, 5_000, 200_000]))
                 back = peer.recv(into, tag=2, timeout=0.8)
                 started = time.monotonic()
                 with contextlib.suppress(Failed):

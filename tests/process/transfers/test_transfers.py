@@ -50,18 +50,18 @@ def partner(crew: Crew, request: pytest.FixtureRequest) -> Iterator[Partner]:
     made.endpoint.close()
 
 
-def read_many(partner: Partner, chance: random.Random, model: bytearray) -> None:
-    places = sorted(chance.sample(range(0, SIZE - 4096, 4096), chance.randrange(1, 40)))
-    buffers = [bytearray(chance.randrange(1, 4097)) for _ in places]
-    read = partner.peer.readv_now if chance.random() < 0.5 else lambda items: partner.peer.readv(items).wait()
+def read_many(partner: Partner, rng: random.Random, model: bytearray) -> None:
+    places = sorted(rng.sample(range(0, SIZE - 4096, 4096), rng.randrange(1, 40)))
+    buffers = [bytearray(rng.randrange(1, 4097)) for _ in places]
+    read = partner.peer.readv_now if rng.random() < 0.5 else lambda items: partner.peer.readv(items).wait()
     read([(partner.advert, place, buffer) for place, buffer in zip(places, buffers, strict=True)])
     for place, buffer in zip(places, buffers, strict=True):
         assert buffer == model[place : place + len(buffer)]
 
 
-def write_many(partner: Partner, chance: random.Random, model: bytearray) -> None:
-    places = sorted(chance.sample(range(0, SIZE - 4096, 4096), chance.randrange(1, 40)))
-    pieces = [chance.randbytes(chance.randrange(1, 4097)) for _ in places]
+def write_many(partner: Partner, rng: random.Random, model: bytearray) -> None:
+    places = sorted(rng.sample(range(0, SIZE - 4096, 4096), rng.randrange(1, 40)))
+    pieces = [rng.randbytes(rng.randrange(1, 4097)) for _ in places]
     partner.peer.writev([(partner.advert, place, piece) for place, piece in zip(places, pieces, strict=True)]).wait()
     for place, piece in zip(places, pieces, strict=True):
         model[place : place + len(piece)] = piece
@@ -71,7 +71,7 @@ def write_many(partner: Partner, chance: random.Random, model: bytearray) -> Non
 def test_random_operations_match_local_array(partner: Partner, operations: int) -> None:
     seed = int(os.environ.get("WEFT_TEST_SEED", random.randrange(2**32)))
     print(f"seed {seed}")
-    chance, model = random.Random(seed), bytearray(SIZE)
+    rng, model = random.Random(seed), bytearray(SIZE)
     # Transfers under way use disjoint ranges, because overlapping ones may complete in either order.
     under_way: list[tuple[Transfer, int, int, bytearray | None, bytes]] = []
 
@@ -87,21 +87,21 @@ def test_random_operations_match_local_array(partner: Partner, operations: int) 
         return all(end <= low or start >= high for _, low, high, _, _ in under_way)
 
     def random_range() -> tuple[int, int]:
-        length = chance.choice([1, 3, 100, 4096, 4097, 65_536, 300_000, chance.randrange(1, 3 << 20)])
-        start = chance.randrange(0, SIZE - length)
+        length = rng.choice([1, 3, 100, 4096, 4097, 65_536, 300_000, rng.randrange(1, 3 << 20)])
+        start = rng.randrange(0, SIZE - length)
         return start, start + length
 
     for index in range(operations):
         start, end = random_range()
         if not is_free(start, end) or len(under_way) > 32:
             wait_for_all()
-        match chance.randrange(8):
+        match rng.randrange(8):
             case 0:
                 into = bytearray(end - start)
                 partner.peer.read_now(partner.advert, into, offset=start)
                 assert into == model[start:end]
             case 1:
-                data = chance.randbytes(end - start)
+                data = rng.randbytes(end - start)
                 partner.peer.write_now(partner.advert, data, offset=start)
                 model[start:end] = data
             case 2:
@@ -109,18 +109,18 @@ def test_random_operations_match_local_array(partner: Partner, operations: int) 
                 transfer = partner.peer.read(partner.advert, into, offset=start)
                 under_way.append((transfer, start, end, into, bytes(model[start:end])))
             case 3 | 4:
-                data = chance.randbytes(end - start)
+                data = rng.randbytes(end - start)
                 under_way.append((partner.peer.write(partner.advert, data, offset=start), start, end, None, b""))
                 model[start:end] = data
             case 5:
                 wait_for_all()
-                read_many(partner, chance, model)
+                read_many(partner, rng, model)
             case 6:
                 wait_for_all()
-                write_many(partner, chance, model)
+                write_many(partner, rng, model)
             case _:
-                data, back = chance.randbytes(end - start), bytearray(end - start)
-                tag = chance.randrange(2**64)
+                data, back = rng.randbytes(end - start), bytearray(end - start)
+                tag = rng.randrange(2**64)
                 received = partner.peer.recv(back, tag=(tag + 1) % 2**64)
                 partner.peer.notify(b"echo", struct.pack("<QQ", tag, len(data))).wait()
                 assert partner.peer.send(data, tag=tag).wait() == received.wait() == len(data)

@@ -70,7 +70,7 @@ class Staging:
         self._left = slots_max
 
     @property
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Whether `take` would return a slot."""
         return bool(self._free) or self._left > 0
 

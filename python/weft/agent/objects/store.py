@@ -10,7 +10,7 @@ if the hash is right. The chunk hashes are synced and renamed first, so every ob
 to be verified. If a file does not match its name or its chunk hashes, it is corrupt.
 
 What if the disk is full or cannot be written? The put fails with an error that says so, and the received part is
-removed; stored objects are not affected. For some minutes the store then reports only the room that is certain, or
+removed; stored objects are not affected. For some minutes the store then reports only the space that is certain, or
 none. Otherwise the coordinator would plan copies for this node again and again, and other copies would wait for them.
 What if a file was changed from outside? Readers get `ObjectCorrupt` and no
 bytes, and the scrubber finds it too. What if a file cannot be read because the machine is out of descriptors or memory,
@@ -49,7 +49,7 @@ STORE_SPARE_BYTES: Final = 256 * MIB
 """Free space that objects leave on a disk, because a full disk breaks everything else on it."""
 _DIGEST_BYTES: Final = 32
 _CHUNKS: Final = ".chunks"
-_OUT_OF_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_OUT_OF_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _LOST: Final = frozenset(
     {
         errno.EIO,
@@ -70,8 +70,8 @@ moment, not about the bytes."""
 _SHORT_OF_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EINTR, errno.EAGAIN})
 """Errors of a write that say nothing about the disk."""
 _DOUBT_S: Final = 120.0
-"""How long a failed write limits the reported room. A shorter pause would try a broken disk too often, and a longer one
-would leave a repaired disk unused."""
+"""How long a failed write limits the reported space. A shorter pause would try a broken disk too often, and a longer
+one would leave a repaired disk unused."""
 _CREATE: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 
 
@@ -122,9 +122,9 @@ class Store(Closeable):
         """
         if _is_read_only(self.directory):
             return 0
-        room_bytes = self._room_bytes()
+        space_bytes = self._space_bytes()
         until_s, limit_bytes = self._limit
-        return min(room_bytes, limit_bytes) if self._now_s() < until_s else room_bytes
+        return min(space_bytes, limit_bytes) if self._now_s() < until_s else space_bytes
 
     def hashes(self) -> list[ObjectHash]:
         with self._lock:
@@ -134,7 +134,7 @@ class Store(Closeable):
         return self._sizes.get(object_hash)
 
     def begin(self, object_hash: ObjectHash, size_bytes: int) -> "IncomingObject":
-        """Begin to receive an object. Raises `StoreFull` if there is no room for all of it, or `StoreFailed`.
+        """Begin to receive an object. Raises `StoreFull` if there is no space for all of it, or `StoreFailed`.
 
         The space is reserved at once, so that two objects that do not fit together are not both begun.
         """
@@ -145,7 +145,7 @@ class Store(Closeable):
             )
         with self._lock:
             # A write is tried even if an earlier one failed: its error names the cause, and it may succeed.
-            free_bytes = self._room_bytes(self._promised_bytes, self._written_bytes)
+            free_bytes = self._space_bytes(self._promised_bytes, self._written_bytes)
             if size_bytes > free_bytes:
                 raise StoreFull(
                     f"{self.directory} has {free_bytes} bytes free and the object needs {size_bytes}; free some "
@@ -365,7 +365,7 @@ class Store(Closeable):
                 self._disk.remove(beside)
             raise self._write_failed(f"keep {draft.object_hash}", error) from error
 
-    def _room_bytes(self, promised_bytes: int = 0, written_bytes: int = 0) -> int:
+    def _space_bytes(self, promised_bytes: int = 0, written_bytes: int = 0) -> int:
         """The free space according to the disk and the capacity, less what was promised to objects in transfer.
 
         The disk has subtracted what they have written already.
@@ -402,17 +402,17 @@ class Store(Closeable):
         )
 
     def _write_failed(self, doing: str, error: OSError, written_bytes: int = 0) -> WeftError:
-        """The error for a failed write of an object. The store reports less room for a while.
+        """The error for a failed write of an object. The store reports less space for a while.
 
         A quota, or the largest file that the disk allows, does not show in the free space. Then as much fits as was
         written before the error. A read-only disk needs no such limit, since `free_bytes` recognizes it.
         """
         if error.errno not in _SHORT_OF_RESOURCES and not _is_read_only(self.directory):
-            self._limit = self._now_s() + _DOUBT_S, written_bytes if error.errno in _OUT_OF_ROOM else 0
+            self._limit = self._now_s() + _DOUBT_S, written_bytes if error.errno in _OUT_OF_SPACE else 0
         return self._failed(doing, error)
 
     def _failed(self, doing: str, error: OSError) -> WeftError:
-        if error.errno in _OUT_OF_ROOM:
+        if error.errno in _OUT_OF_SPACE:
             return StoreFull(
                 f"the disk of {self.directory} is full: could not {doing}", path=str(self.directory), free_bytes=0
             )

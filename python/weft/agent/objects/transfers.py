@@ -118,7 +118,7 @@ class Transfers[ReplyTo]:
     def next_waiting(self) -> Waiting[ReplyTo] | None:
         """Remove the next request from the queue if a slot is free. The caller passes it to `handle` again."""
         with self._lock:
-            return self._queue.popleft() if self._queue and self._staging.has_room else None
+            return self._queue.popleft() if self._queue and self._staging.has_space else None
 
     def expire(self) -> list[Waiting[ReplyTo]]:
         """End the transfers of silent peers, and return the requests that have waited for too long."""
@@ -155,7 +155,7 @@ class Transfers[ReplyTo]:
             size_bytes = held_bytes
         self._end_earlier(sender, request.errand)
         with self._lock:
-            if not self._staging.has_room:
+            if not self._staging.has_space:
                 if len(self._queue) >= STAGING_WAITING_MAX:
                     raise Busy(_FULL)
                 self._queue.append(Waiting(sender, request, reply_to, self._now_ms()))

@@ -22,10 +22,10 @@ from weft.api.client.call import ApiCall, build_call
 from weft.api.client.event_stream import FOLLOW_PAUSE_S, QUIET_S, EventStream, Outage
 from weft.api.client.flow import Flow, now, run, run_async
 from weft.api.client.http import AsyncHttpxHttp, SyncHttpxHttp
-from weft.api.client.interfaces import AsyncClock, AsyncStreamingHttp, Chance, StreamingHttp, SyncClock
+from weft.api.client.interfaces import AsyncClock, AsyncStreamingHttp, Rng, StreamingHttp, SyncClock
 from weft.api.client.operations import AsyncOperations, Operations
 from weft.api.client.retry import perform
-from weft.api.client.system_clock import AsyncSystemClock, SyncSystemClock, system_chance
+from weft.api.client.system_clock import AsyncSystemClock, SyncSystemClock, system_rng
 from weft.api.client.token_source import TokenSource
 from weft.api.events import EventInfo
 from weft.model.durations import seconds_of
@@ -68,16 +68,16 @@ class Client(Operations, Closeable):
         timeout: float | None = None,
         http: StreamingHttp | None = None,
         clock: SyncClock | None = None,
-        chance: Chance | None = None,
+        chance: Rng | None = None,
     ) -> None:
         self._token = TokenSource(token)
-        self._patience_s = seconds_of(timeout, coordinator_api.PATIENCE_S, "timeout")
+        self._timeout_s = seconds_of(timeout, coordinator_api.TIMEOUT_S, "timeout")
         urls = () if http else config.coordinator_urls(os.environ, url)
         self._url = urls[0] if urls else url
         self._names_one = url is not None and len(urls) <= 1
         self._http = http or SyncHttpxHttp(*urls)
         self._clock = clock or SyncSystemClock()
-        self._chance = chance or system_chance()
+        self._rng = chance or system_rng()
         self._close_count = 0
 
     def __repr__(self) -> str:
@@ -93,9 +93,9 @@ class Client(Operations, Closeable):
         **values: Any,
     ) -> Any:
         """Call an HTTP API operation. Raises `BadArgument` for what the route does not take."""
-        patience_s = seconds_of(timeout, self._patience_s, "timeout")
-        flow = _call_flow(build_call(operation, values, body, self._token.current()), patience_s, self._names_one)
-        return run(flow, self._http, self._clock, self._chance)
+        timeout_s = seconds_of(timeout, self._timeout_s, "timeout")
+        flow = _call_flow(build_call(operation, values, body, self._token.current()), timeout_s, self._names_one)
+        return run(flow, self._http, self._clock, self._rng)
 
     def events(self, since: int | str = 0, *, follow: bool = True) -> Iterator[EventInfo]:
         """Yield every event after a position in the log; with `follow`, keep streaming new events.
@@ -104,10 +104,10 @@ class Client(Operations, Closeable):
         the log no longer reaches back that far. Raises RuntimeError if the client is closed during the iteration.
         """
         stream = EventStream(since, follow=follow, token=self._token.current())
-        outage, close_count = Outage(self._patience_s, self._clock.now_s()), self._close_count
+        outage, close_count = Outage(self._timeout_s, self._clock.now_s()), self._close_count
         while self._close_count == close_count:
             try:
-                with self._http.stream(stream.request(f"{self._chance.getrandbits(64):016x}"), QUIET_S) as answer:
+                with self._http.stream(stream.request(f"{self._rng.getrandbits(64):016x}"), QUIET_S) as answer:
                     if answer.status != 200:
                         stream.check(answer.status, answer.headers, b"".join(answer.parts))
                     for part in answer.parts:
@@ -140,16 +140,16 @@ class AsyncClient(AsyncOperations):
         timeout: float | None = None,
         http: AsyncStreamingHttp | None = None,
         clock: AsyncClock | None = None,
-        chance: Chance | None = None,
+        chance: Rng | None = None,
     ) -> None:
         self._token = TokenSource(token)
-        self._patience_s = seconds_of(timeout, coordinator_api.PATIENCE_S, "timeout")
+        self._timeout_s = seconds_of(timeout, coordinator_api.TIMEOUT_S, "timeout")
         urls = () if http else config.coordinator_urls(os.environ, url)
         self._url = urls[0] if urls else url
         self._names_one = url is not None and len(urls) <= 1
         self._http = http or AsyncHttpxHttp(*urls)
         self._clock = clock or AsyncSystemClock()
-        self._chance = chance or system_chance()
+        self._rng = chance or system_rng()
         self._close_count = 0
 
     def __repr__(self) -> str:
@@ -165,17 +165,17 @@ class AsyncClient(AsyncOperations):
         **values: Any,
     ) -> Any:
         """Call an HTTP API operation. Raises `BadArgument` for what the route does not take."""
-        patience_s = seconds_of(timeout, self._patience_s, "timeout")
-        flow = _call_flow(build_call(operation, values, body, self._token.current()), patience_s, self._names_one)
-        return await run_async(flow, self._http, self._clock, self._chance)
+        timeout_s = seconds_of(timeout, self._timeout_s, "timeout")
+        flow = _call_flow(build_call(operation, values, body, self._token.current()), timeout_s, self._names_one)
+        return await run_async(flow, self._http, self._clock, self._rng)
 
     async def events(self, since: int | str = 0, *, follow: bool = True) -> AsyncIterator[EventInfo]:
         """Yield every event after a position in the log, as `Client.events` does. To stop it, cancel its task."""
         stream = EventStream(since, follow=follow, token=self._token.current())
-        outage, close_count = Outage(self._patience_s, self._clock.now_s()), self._close_count
+        outage, close_count = Outage(self._timeout_s, self._clock.now_s()), self._close_count
         while self._close_count == close_count:
             try:
-                request = stream.request(f"{self._chance.getrandbits(64):016x}")
+                request = stream.request(f"{self._rng.getrandbits(64):016x}")
                 async with self._http.stream(request, QUIET_S) as answer:
                     if answer.status != 200:
                         body = b"".join([part async for part in answer.parts])
@@ -206,12 +206,12 @@ class AsyncClient(AsyncOperations):
         await self.close()
 
 
-def _call_flow(call: ApiCall[Any], patience_s: float, names_one: bool) -> Flow[Any]:
-    """The flow of one call. Its deadline is the patience plus the time the coordinator was asked to wait."""
+def _call_flow(call: ApiCall[Any], timeout_s: float, names_one: bool) -> Flow[Any]:
+    """The flow of one call. Its deadline is the timeout plus the time the coordinator was asked to wait."""
     if names_one and call.operation in _ABOUT_ONE_COORDINATOR:
         call = structs.replace(call, is_pinned=True)
     started_s = yield from now()
-    return (yield from perform(call, started_s + patience_s + call.wait_ms / 1_000))
+    return (yield from perform(call, started_s + timeout_s + call.wait_ms / 1_000))
 
 
 def _describe(client: object, url: str | None) -> str:

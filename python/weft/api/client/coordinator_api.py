@@ -1,7 +1,7 @@
 """Every request that clients send to the coordinator, as flows. `weft.api.client.flow` runs them; this module
 does no I/O. `weft.api.client.retry` sends each request and retries it.
 
-`patience_s` is how long a request may take, with all its retries. If the coordinator is asked to wait before it
+`timeout_s` is how long a request may take, with all its retries. If the coordinator is asked to wait before it
 answers, that time is added.
 """
 
@@ -68,9 +68,9 @@ if TYPE_CHECKING:
 
 
 # Default deadline of a request. A restarting coordinator is back within this time.
-PATIENCE_S = 2 * REQUEST_MS_MAX / 1000
+TIMEOUT_S = 2 * REQUEST_MS_MAX / 1000
 # Attaching waits until every lender knows the new generation, and is retried when one was silent.
-ATTACH_PATIENCE_S = 3 * ATTACH_MS_MAX / 1000
+ATTACH_TIMEOUT_S = 3 * ATTACH_MS_MAX / 1000
 # The longest single wait; shorter than the idle timeout of proxies.
 _WAIT_MS = 5_000
 # How often to check whether a deleted region is gone. Lenders release the memory with their next heartbeat, which comes
@@ -79,63 +79,63 @@ _DELETION_PAUSE_S = 0.05
 
 
 class CoordinatorApi:
-    """The coordinator's operations, with an optional bearer token and a default deadline of `patience_s`."""
+    """The coordinator's operations, with an optional bearer token and a default deadline of `timeout_s`."""
 
-    def __init__(self, token: str | Callable[[], str | None] | None = None, patience_s: float = PATIENCE_S) -> None:
+    def __init__(self, token: str | Callable[[], str | None] | None = None, timeout_s: float = TIMEOUT_S) -> None:
         self._token = token
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
 
-    def health(self, patience_s: float | None = None) -> Flow[HealthBody]:
+    def health(self, timeout_s: float | None = None) -> Flow[HealthBody]:
         """The coordinator's health."""
-        return self._ask("show_health", HealthBody, patience_s)
+        return self._ask("show_health", HealthBody, timeout_s)
 
-    def cluster(self, patience_s: float | None = None, *, members: bool = True) -> Flow[ClusterInfo]:
+    def cluster(self, timeout_s: float | None = None, *, members: bool = True) -> Flow[ClusterInfo]:
         """The cluster, with its members or without. Raises ClusterNotFound before it is founded."""
-        return self._ask("show_cluster", ClusterInfo, patience_s, query={} if members else {"members": 0})
+        return self._ask("show_cluster", ClusterInfo, timeout_s, query={} if members else {"members": 0})
 
     def cluster_id(self) -> Flow[bytes]:
         """The id that grants and connections name. Raises ClusterNotFound before the cluster is founded."""
         return bytes.fromhex((yield from self.cluster(members=False)).cluster_id)
 
-    def found(self, name: str, patience_s: float | None = None) -> Flow[ClusterCreated]:
+    def found(self, name: str, timeout_s: float | None = None) -> Flow[ClusterCreated]:
         """Found the cluster without nodes. Raises ClusterExists when another client was first."""
-        return self._ask("found_cluster", ClusterCreated, patience_s, body=ClusterBody(name=name))
+        return self._ask("found_cluster", ClusterCreated, timeout_s, body=ClusterBody(name=name))
 
-    def join(self, node: NodeBody, patience_s: float | None = None) -> Flow[NodeJoined]:
+    def join(self, node: NodeBody, timeout_s: float | None = None) -> Flow[NodeJoined]:
         """Add a node to the cluster. Raises NodeExists when it is registered from an earlier run."""
-        return self._ask("register_node", NodeJoined, patience_s, body=node)
+        return self._ask("register_node", NodeJoined, timeout_s, body=node)
 
-    def leave(self, node_id: str, patience_s: float | None = None) -> Flow[NodeRemovedBody]:
+    def leave(self, node_id: str, timeout_s: float | None = None) -> Flow[NodeRemovedBody]:
         """Remove a node from the cluster."""
-        return self._ask("remove_node", NodeRemovedBody, patience_s, node_id)
+        return self._ask("remove_node", NodeRemovedBody, timeout_s, node_id)
 
-    def register_pools(self, node: RegistrationBody, patience_s: float | None = None) -> Flow[RegistrationReply]:
+    def register_pools(self, node: RegistrationBody, timeout_s: float | None = None) -> Flow[RegistrationReply]:
         """Add or update a node that runs engines. Raises CloudProfileOff."""
-        return self._ask("register_pool_node", RegistrationReply, patience_s, body=node)
+        return self._ask("register_pool_node", RegistrationReply, timeout_s, body=node)
 
-    def deregister_pools(self, node_id: str, patience_s: float | None = None) -> Flow[None]:
+    def deregister_pools(self, node_id: str, timeout_s: float | None = None) -> Flow[None]:
         """Remove a node that runs engines."""
-        return self._ask("deregister_pool_node", NoneType, patience_s, node_id)
+        return self._ask("deregister_pool_node", NoneType, timeout_s, node_id)
 
     def use_token(self, token: str | None) -> None:
         """Use another token from the next request on."""
         self._token = token
 
     def register_endpoint(
-        self, node_id: str, host: str, port: int, patience_s: float | None = None
+        self, node_id: str, host: str, port: int, timeout_s: float | None = None
     ) -> Flow[EndpointRegisteredBody]:
         """Register the address at which a node listens."""
         body = EndpointBody(transport_type="tcp", tcp_addr=host, tcp_port=port)
-        return self._ask("register_endpoint", EndpointRegisteredBody, patience_s, node_id, body=body)
+        return self._ask("register_endpoint", EndpointRegisteredBody, timeout_s, node_id, body=body)
 
     def register_rdma(
-        self, node_id: str, queue_pair: int, lid: int, gid: str, packet_sequence: int, patience_s: float | None = None
+        self, node_id: str, queue_pair: int, lid: int, gid: str, packet_sequence: int, timeout_s: float | None = None
     ) -> Flow[EndpointRegisteredBody]:
         """Register a node's RDMA device as its preferred transport. Peers still negotiate over its TCP address."""
         body = EndpointBody(
             transport_type="rdma", rdma_qpn=queue_pair, rdma_lid=lid, rdma_gid=gid, rdma_psn=packet_sequence
         )
-        return self._ask("register_endpoint", EndpointRegisteredBody, patience_s, node_id, body=body)
+        return self._ask("register_endpoint", EndpointRegisteredBody, timeout_s, node_id, body=body)
 
     def publish_endpoint(self, node_id: str, host: str, port: int, rdma: "RdmaRecord | None") -> Flow[None]:
         """Register a node's address, then its RDMA device if it has one. The last one registered is preferred."""
@@ -143,30 +143,30 @@ class CoordinatorApi:
         if rdma is not None:
             yield from self.register_rdma(node_id, rdma.queue_pair, rdma.lid, rdma.gid, rdma.packet_sequence)
 
-    def endpoints(self, patience_s: float | None = None, *, since: EndpointList | None = None) -> Flow[EndpointList]:
+    def endpoints(self, timeout_s: float | None = None, *, since: EndpointList | None = None) -> Flow[EndpointList]:
         """The endpoint records of all nodes. With `since`, only later changes, if the coordinator still knows them."""
         query: dict[str, str | int] = {} if since is None else {"since": since.version, "source": since.source}
-        return self._ask("list_endpoints", EndpointList, patience_s, query=query)
+        return self._ask("list_endpoints", EndpointList, timeout_s, query=query)
 
     def endpoint(self, node_id: str) -> Flow[EndpointInfo]:
         """The endpoint record of one node. Raises NodeNotFound or EndpointNotFound."""
         return self._ask("show_endpoint", EndpointInfo, None, node_id)
 
-    def join_range(self, body: JoinRangeBody, patience_s: float | None = None) -> Flow[RangeInfo]:
+    def join_range(self, body: JoinRangeBody, timeout_s: float | None = None) -> Flow[RangeInfo]:
         """Append a pager to its range. Raises RouteNotFound if the coordinator's version has no ranges."""
-        return self._ask("join_range", RangeInfo, patience_s, body=body)
+        return self._ask("join_range", RangeInfo, timeout_s, body=body)
 
-    def get_range(self, range_id: str, patience_s: float | None = None) -> Flow[RangeInfo]:
+    def get_range(self, range_id: str, timeout_s: float | None = None) -> Flow[RangeInfo]:
         """The members of a range. A follower may answer, whose `newest` shows how recent its list is."""
-        return self._ask("get_range", RangeInfo, patience_s, range_id)
+        return self._ask("get_range", RangeInfo, timeout_s, range_id)
 
-    def leave_range(self, range_id: str, serial: int, patience_s: float | None = None) -> Flow[RangeInfo]:
+    def leave_range(self, range_id: str, serial: int, timeout_s: float | None = None) -> Flow[RangeInfo]:
         """Remove a member from a range, if it is still there."""
-        return self._ask("leave_range", RangeInfo, patience_s, range_id, str(serial))
+        return self._ask("leave_range", RangeInfo, timeout_s, range_id, str(serial))
 
-    def beat(self, node_id: str, body: BeatBody, patience_s: float | None = None) -> Flow[BeatReply]:
+    def beat(self, node_id: str, body: BeatBody, timeout_s: float | None = None) -> Flow[BeatReply]:
         """Send a heartbeat and wait for news about what the node should hold."""
-        return self._ask("beat", BeatReply, patience_s, node_id, body=body, wait_ms=body.wait_ms)
+        return self._ask("beat", BeatReply, timeout_s, node_id, body=body, wait_ms=body.wait_ms)
 
     def admission(self, node_id: str, key: str = "") -> Flow[Done]:
         """Raises NodeBanned if an operator has removed this machine."""
@@ -180,20 +180,20 @@ class CoordinatorApi:
         """Present a node's machine key, and learn its next step in a rotation of the secret."""
         return self._ask("report_keyring", KeyringTarget, None, body=report)
 
-    def regions(self, patience_s: float | None = None) -> Flow[RegionList]:
+    def regions(self, timeout_s: float | None = None) -> Flow[RegionList]:
         """Every region, with the total lent and free memory."""
-        return self._ask("list_regions", RegionList, patience_s)
+        return self._ask("list_regions", RegionList, timeout_s)
 
-    def region(self, name: str, wait_ms: int = 0, patience_s: float | None = None) -> Flow[RegionInfo]:
+    def region(self, name: str, wait_ms: int = 0, timeout_s: float | None = None) -> Flow[RegionInfo]:
         """A region. With `wait_ms`, waits until it is no longer planned."""
-        return self._ask("show_region", RegionInfo, patience_s, name, query=_given(wait_ms=wait_ms), wait_ms=wait_ms)
+        return self._ask("show_region", RegionInfo, timeout_s, name, query=_given(wait_ms=wait_ms), wait_ms=wait_ms)
 
     def plan_region(
         self,
         name: str,
         size_bytes: int,
         lenders_max: int | None = None,
-        patience_s: float | None = None,
+        timeout_s: float | None = None,
         *,
         replicas: Replicas = 1,
         temporary: bool = False,
@@ -213,7 +213,7 @@ class CoordinatorApi:
             temporary=temporary,
             borrower=borrower,
         )
-        return (yield from self._plan(body, patience_s))
+        return (yield from self._plan(body, timeout_s))
 
     def plan_array(
         self, name: str, size_bytes: int, array: ArrayDescription, replicas: Replicas, *, temporary: bool
@@ -222,13 +222,13 @@ class CoordinatorApi:
         body = RegionBody(name=name, size_bytes=size_bytes, replicas=replicas, temporary=temporary, array=array)
         return self._plan(body, None)
 
-    def _plan(self, body: RegionBody, patience_s: float | None) -> Flow[RegionInfo]:
+    def _plan(self, body: RegionBody, timeout_s: float | None) -> Flow[RegionInfo]:
         try:
-            return (yield from self._ask("plan_region", RegionInfo, patience_s, body=body))
+            return (yield from self._ask("plan_region", RegionInfo, timeout_s, body=body))
         except InvalidField as error:
             if body.replicas != "default" or error.facts.get("field") != "replicas":
                 raise
-            health = yield from self.health(patience_s)
+            health = yield from self.health(timeout_s)
             raise NotSupported(
                 f"the coordinator runs Weft {health.version}, without default replicas, and this program "
                 f"{VERSION}; upgrade the coordinator, or set WEFT_REPLICAS"
@@ -284,20 +284,20 @@ class CoordinatorApi:
 
     def region_after_deletion(self, name: str) -> Flow[RegionInfo]:
         """The region of that name, once it is not being deleted. Raises RegionNotFound if it is gone, and TimedOut."""
-        deadline_s = (yield from now()) + self._patience_s
+        deadline_s = (yield from now()) + self._timeout_s
         while (found := (yield from self.region(name))).state == "deleting":
             if (yield from now()) >= deadline_s:
-                raise _still_exists(name, self._patience_s)
+                raise _still_exists(name, self._timeout_s)
             yield Pause(_DELETION_PAUSE_S)
         return found
 
-    def ready_region(self, name: str, patience_s: float | None = None) -> Flow[RegionInfo]:
+    def ready_region(self, name: str, timeout_s: float | None = None) -> Flow[RegionInfo]:
         """Return the region once its lenders have reserved the memory. The timeout grows with its size.
 
         Raises RegionNotReady with the lenders' reason when they could not, and TimedOut.
         """
         found = yield from self.region(name)
-        limit_s = reserve_ms_max(found.size_bytes) / 1000 if patience_s is None else patience_s
+        limit_s = reserve_ms_max(found.size_bytes) / 1000 if timeout_s is None else timeout_s
         deadline_s = (yield from now()) + limit_s
         while found.state == "planned":
             left_s = deadline_s - (yield from now())
@@ -313,12 +313,12 @@ class CoordinatorApi:
         return found
 
     def attach(
-        self, name: str, mode: str, holder: str, *, takeover: bool = False, patience_s: float | None = None
+        self, name: str, mode: str, holder: str, *, takeover: bool = False, timeout_s: float | None = None
     ) -> Flow[AttachmentOpenedBody]:
         """Open an attachment once the region is ready. Retries when a lender was silent for a moment."""
-        yield from self.ready_region(name, patience_s)
+        yield from self.ready_region(name, timeout_s)
         body = AttachmentBody(mode=mode, holder=holder, takeover=takeover)  # type: ignore[arg-type]
-        limit_s = ATTACH_PATIENCE_S if patience_s is None else patience_s
+        limit_s = ATTACH_TIMEOUT_S if timeout_s is None else timeout_s
         opening = self._ask("open_attachment", AttachmentOpenedBody, limit_s, name, body=body, wait_ms=ATTACH_MS_MAX)
         try:
             return (yield from opening)
@@ -327,57 +327,57 @@ class CoordinatorApi:
                 f"{error.message}; `region.unseal()` or `weft region unseal {name}` allows writing again", region=name
             ) from None
 
-    def renew(self, name: str, attachment_id: str, patience_s: float | None = None) -> Flow[GrantRenewed]:
+    def renew(self, name: str, attachment_id: str, timeout_s: float | None = None) -> Flow[GrantRenewed]:
         """Renew the lease of an attachment."""
-        return self._ask("renew_attachment", GrantRenewed, patience_s, name, attachment_id, body=EmptyBody())
+        return self._ask("renew_attachment", GrantRenewed, timeout_s, name, attachment_id, body=EmptyBody())
 
     def tell_faults(
-        self, name: str, attachment_id: str, faults: FaultCounts, patience_s: float | None = None
+        self, name: str, attachment_id: str, faults: FaultCounts, timeout_s: float | None = None
     ) -> Flow[FaultsTaken]:
         """Report the fault counts of an attachment."""
-        return self._ask("tell_faults", FaultsTaken, patience_s, name, attachment_id, body=faults)
+        return self._ask("tell_faults", FaultsTaken, timeout_s, name, attachment_id, body=faults)
 
     def tell_refusals(
-        self, name: str, attachment_id: str, node_ids: Sequence[str], patience_s: float | None = None
+        self, name: str, attachment_id: str, node_ids: Sequence[str], timeout_s: float | None = None
     ) -> Flow[RegionInfo]:
         """Report lenders that do not take an attachment's pages.
 
         Returns the region without their replicas, where others have the same extents.
         """
         return self._ask(
-            "tell_refusals", RegionInfo, patience_s, name, attachment_id, body=RefusalsBody(node_ids=list(node_ids))
+            "tell_refusals", RegionInfo, timeout_s, name, attachment_id, body=RefusalsBody(node_ids=list(node_ids))
         )
 
     def detach(
         self,
         name: str,
         attachment_id: str,
-        patience_s: float | None = None,
+        timeout_s: float | None = None,
         faults: FaultCounts = FaultCounts(),  # noqa: B008 - frozen, so sharing it is harmless.
     ) -> Flow[AttachmentDetached]:
         """Close an attachment and report its final fault counts."""
         query = _given(**asdict(faults))
-        return self._ask("close_attachment", AttachmentDetached, patience_s, name, attachment_id, query=query)
+        return self._ask("close_attachment", AttachmentDetached, timeout_s, name, attachment_id, query=query)
 
-    def seal(self, name: str, patience_s: float | None = None) -> Flow[RegionInfo]:
+    def seal(self, name: str, timeout_s: float | None = None) -> Flow[RegionInfo]:
         """End writing to a region."""
-        return self._ask("seal_region", RegionInfo, patience_s, name, body=EmptyBody(), wait_ms=ATTACH_MS_MAX)
+        return self._ask("seal_region", RegionInfo, timeout_s, name, body=EmptyBody(), wait_ms=ATTACH_MS_MAX)
 
-    def unseal(self, name: str, patience_s: float | None = None) -> Flow[RegionInfo]:
+    def unseal(self, name: str, timeout_s: float | None = None) -> Flow[RegionInfo]:
         """Allow writing to a sealed region again. Raises RegionInUse while it is attached."""
-        return self._ask("unseal_region", RegionInfo, patience_s, name, body=EmptyBody())
+        return self._ask("unseal_region", RegionInfo, timeout_s, name, body=EmptyBody())
 
-    def delete_region(self, name: str, *, force: bool = False, patience_s: float | None = None) -> Flow[RegionDeleting]:
+    def delete_region(self, name: str, *, force: bool = False, timeout_s: float | None = None) -> Flow[RegionDeleting]:
         """Delete a region; with `force`, closes its attachments first."""
-        return self._ask("delete_region", RegionDeleting, patience_s, name, query=_given(force=force))
+        return self._ask("delete_region", RegionDeleting, timeout_s, name, query=_given(force=force))
 
-    def define_cache(self, name: str, size_bytes: int | None, patience_s: float | None = None) -> Flow[CacheInfo]:
+    def define_cache(self, name: str, size_bytes: int | None, timeout_s: float | None = None) -> Flow[CacheInfo]:
         """Create a cache if there is none of that name, and give it the size."""
-        return self._ask("define_cache", CacheInfo, patience_s, body=CacheBody(name=name, size_bytes=size_bytes))
+        return self._ask("define_cache", CacheInfo, timeout_s, body=CacheBody(name=name, size_bytes=size_bytes))
 
-    def cache(self, name: str, patience_s: float | None = None) -> Flow[CacheInfo]:
+    def cache(self, name: str, timeout_s: float | None = None) -> Flow[CacheInfo]:
         """A cache and its lenders. Raises CacheNotFound."""
-        return self._ask("show_cache", CacheInfo, patience_s, name)
+        return self._ask("show_cache", CacheInfo, timeout_s, name)
 
     def overview(self) -> Flow[OverviewPart]:
         """The summary that the dashboard shows."""
@@ -400,26 +400,26 @@ class CoordinatorApi:
         return self._ask("delete_cache", CacheDeletedBody, None, name)
 
     def register_object(
-        self, object_hash: str, size_bytes: int, replicas: int, patience_s: float | None = None
+        self, object_hash: str, size_bytes: int, replicas: int, timeout_s: float | None = None
     ) -> Flow[Done]:
         """Register an object. An existing registration stays as it is."""
         body = ObjectBody(hash=object_hash, size=size_bytes, rf=replicas)
-        return self._ask("register_object", Done, patience_s, body=body)
+        return self._ask("register_object", Done, timeout_s, body=body)
 
-    def object(self, object_hash: str, patience_s: float | None = None) -> Flow[ObjectInfo]:
+    def object(self, object_hash: str, timeout_s: float | None = None) -> Flow[ObjectInfo]:
         """An object and its holders. Raises ObjectNotFound."""
-        return self._ask("show_object", ObjectInfo, patience_s, object_hash)
+        return self._ask("show_object", ObjectInfo, timeout_s, object_hash)
 
-    def delete_object(self, object_hash: str, patience_s: float | None = None) -> Flow[Done]:
+    def delete_object(self, object_hash: str, timeout_s: float | None = None) -> Flow[Done]:
         """Delete an object. Raises ObjectNotFound."""
-        return self._ask("delete_object", Done, patience_s, object_hash)
+        return self._ask("delete_object", Done, timeout_s, object_hash)
 
     def object_targets(
-        self, object_hash: str, without: Sequence[str] = (), patience_s: float | None = None
+        self, object_hash: str, without: Sequence[str] = (), timeout_s: float | None = None
     ) -> Flow[ObjectTargets]:
         """The nodes on which to put an object, without those that were already tried."""
         query = _given(without=",".join(without))
-        return self._ask("show_object_targets", ObjectTargets, patience_s, object_hash, query=query)
+        return self._ask("show_object_targets", ObjectTargets, timeout_s, object_hash, query=query)
 
     def objects(
         self,
@@ -428,17 +428,17 @@ class CoordinatorApi:
         absent: bool = False,
         after: str = "",
         limit: int = OBJECT_LIST_MAX,
-        patience_s: float | None = None,
+        timeout_s: float | None = None,
     ) -> Flow[ObjectList]:
         """One page of the objects."""
         query = {"after": after, "limit": limit} | _given(under_replicated=under_replicated, absent=absent)
-        return self._ask("list_objects", ObjectList, patience_s, query=query)
+        return self._ask("list_objects", ObjectList, timeout_s, query=query)
 
     def name_object(
         self,
         name: str,
         object_hash: str,
-        patience_s: float | None = None,
+        timeout_s: float | None = None,
         *,
         attributes: FileAttributes | None = None,
         with_replaced: bool = False,
@@ -458,21 +458,21 @@ class CoordinatorApi:
             only_attributes=only_attributes,
             expected=expected,
         )
-        return self._ask("name_object", NameInfo, patience_s, body=body)
+        return self._ask("name_object", NameInfo, timeout_s, body=body)
 
     def unname_object(
-        self, name: str, *, with_object: bool = False, expected: str | None = None, patience_s: float | None = None
+        self, name: str, *, with_object: bool = False, expected: str | None = None, timeout_s: float | None = None
     ) -> Flow[NameRemoved]:
         """Remove a name; `with_object`, its object too, unless that has another name.
 
         With `expected`, the name must lead to that object. Raises ObjectNotFound or ObjectReplaced.
         """
         query = {"with_object": int(with_object)} | ({} if expected is None else {"expected": expected})
-        return self._ask("unname_object", NameRemoved, patience_s, name, query=query)
+        return self._ask("unname_object", NameRemoved, timeout_s, name, query=query)
 
-    def named(self, name: str, patience_s: float | None = None) -> Flow[NameInfo]:
+    def named(self, name: str, timeout_s: float | None = None) -> Flow[NameInfo]:
         """The object that a name leads to. Raises ObjectNotFound."""
-        return self._ask("show_name", NameInfo, patience_s, name)
+        return self._ask("show_name", NameInfo, timeout_s, name)
 
     def names(
         self,
@@ -481,23 +481,23 @@ class CoordinatorApi:
         after: str = "",
         limit: int = OBJECT_LIST_MAX,
         itself: bool = False,
-        patience_s: float | None = None,
+        timeout_s: float | None = None,
     ) -> Flow[NameList]:
         """One page of the names in a folder and below it; with `itself`, first the name of the folder."""
         query = {"under": under, "after": after, "limit": limit} | _given(itself=itself)
-        return self._ask("list_names", NameList, patience_s, query=query)
+        return self._ask("list_names", NameList, timeout_s, query=query)
 
-    def mark_missing(self, object_hash: str, node_id: str, patience_s: float | None = None) -> Flow[Done]:
+    def mark_missing(self, object_hash: str, node_id: str, timeout_s: float | None = None) -> Flow[Done]:
         """Report that a node lacks a copy it should hold; the node then checks."""
         body = ReplicaBody(hash=object_hash, node_id=node_id)
-        return self._ask("mark_replica_missing", Done, patience_s, body=body)
+        return self._ask("mark_replica_missing", Done, timeout_s, body=body)
 
-    def await_deletion(self, name: str, patience_s: float | None = None, *, region_id: str | None = None) -> Flow[None]:
+    def await_deletion(self, name: str, timeout_s: float | None = None, *, region_id: str | None = None) -> Flow[None]:
         """Return once the lenders have released a deleted region and its name is free. Raises TimedOut.
 
         Another program may reuse the name at once. The `region_id` of the deleted region tells the two apart.
         """
-        limit_s = self._patience_s if patience_s is None else patience_s
+        limit_s = self._timeout_s if timeout_s is None else timeout_s
         deadline_s = (yield from now()) + limit_s
         while (yield from now()) < deadline_s:
             try:
@@ -509,11 +509,11 @@ class CoordinatorApi:
             yield Pause(_DELETION_PAUSE_S)
         raise _still_exists(name, limit_s)
 
-    def _ask[T](self, operation: str, reply: type[T], patience_s: float | None, *in_path: str, **rest: Any) -> Flow[T]:
+    def _ask[T](self, operation: str, reply: type[T], timeout_s: float | None, *in_path: str, **rest: Any) -> Flow[T]:
         path = dict(zip(path_names(operation), in_path, strict=True))
         token = self._token() if callable(self._token) else self._token
         call = ApiCall(operation=operation, reply=reply, path=path, token=token, **rest)
-        limit_s = (self._patience_s if patience_s is None else patience_s) + call.wait_ms / 1000
+        limit_s = (self._timeout_s if timeout_s is None else timeout_s) + call.wait_ms / 1000
         return (yield from perform(call, (yield from now()) + limit_s))
 
 

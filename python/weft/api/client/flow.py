@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from weft.api.client.interfaces import AsyncClock, AsyncHttp, Chance, Request, SyncClock, SyncHttp
+from weft.api.client.interfaces import AsyncClock, AsyncHttp, Request, Rng, SyncClock, SyncHttp
 from weft.model.errors import WeftError
 
 
@@ -50,7 +50,7 @@ def now() -> Flow[float]:
     return at_s
 
 
-def run[T](flow: Flow[T], http: SyncHttp, clock: SyncClock, chance: Chance) -> T:
+def run[T](flow: Flow[T], http: SyncHttp, clock: SyncClock, rng: Rng) -> T:
     """Run a flow to its end in this thread. Raises what the flow raises."""
     given: Any = None
     error: WeftError | None = None
@@ -68,16 +68,16 @@ def run[T](flow: Flow[T], http: SyncHttp, clock: SyncClock, chance: Chance) -> T
                 case Send(request, timeout_s):
                     given = http.send(request, timeout_s)
                 case Pause(longest_s):
-                    clock.sleep(_scattered(longest_s, chance))
+                    clock.sleep(_scattered(longest_s, rng))
                 case Now():
                     given = clock.now_s()
                 case Mint():
-                    given = f"{chance.getrandbits(64):016x}"
+                    given = f"{rng.getrandbits(64):016x}"
         except WeftError as caught:
             error = caught
 
 
-async def run_async[T](flow: Flow[T], http: AsyncHttp, clock: AsyncClock, chance: Chance) -> T:
+async def run_async[T](flow: Flow[T], http: AsyncHttp, clock: AsyncClock, rng: Rng) -> T:
     """Run a flow to its end in this task. Raises what the flow raises."""
     given: Any = None
     error: WeftError | None = None
@@ -95,11 +95,11 @@ async def run_async[T](flow: Flow[T], http: AsyncHttp, clock: AsyncClock, chance
                 case Send(request, timeout_s):
                     given = await http.send(request, timeout_s)
                 case Pause(longest_s):
-                    await clock.sleep(_scattered(longest_s, chance))
+                    await clock.sleep(_scattered(longest_s, rng))
                 case Now():
                     given = clock.now_s()
                 case Mint():
-                    given = f"{chance.getrandbits(64):016x}"
+                    given = f"{rng.getrandbits(64):016x}"
         except WeftError as caught:
             error = caught
 
@@ -115,5 +115,5 @@ def _briefly(cause: BaseException | None) -> BaseException | None:
     return cause
 
 
-def _scattered(longest_s: float, chance: Chance) -> float:
-    return longest_s * (0.5 + 0.5 * chance.random())
+def _scattered(longest_s: float, rng: Rng) -> float:
+    return longest_s * (0.5 + 0.5 * rng.random())

@@ -105,7 +105,7 @@ class AsyncClock(Protocol):
         """Wait while other tasks run."""
 
 
-class Chance(Protocol):
+class Rng(Protocol):
     """A source of randomness, such as `random.Random`."""
 
     def random(self) -> float:

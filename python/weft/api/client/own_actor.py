@@ -5,12 +5,12 @@ import pwd
 import socket
 from functools import cache
 
-from weft.model.actor import spell_actor
+from weft.model.actor import format_actor
 
 
 def own_actor() -> str:
     """`USER@HOST`. Under `sudo`, that is the user who typed it."""
-    return spell_actor(_user_name(os.getuid()), socket.gethostname())
+    return format_actor(_user_name(os.getuid()), socket.gethostname())
 
 
 @cache

@@ -3,7 +3,7 @@
 import random
 import time
 
-from weft.api.client.interfaces import Chance
+from weft.api.client.interfaces import Rng
 
 
 class SyncSystemClock:
@@ -32,6 +32,6 @@ class AsyncSystemClock:
         await asyncio.sleep(duration_s)
 
 
-def system_chance() -> Chance:
+def system_rng() -> Rng:
     """The system's randomness, suitable for unique ids."""
     return random.SystemRandom()

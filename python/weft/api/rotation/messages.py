@@ -50,10 +50,12 @@ def seal_successor(new: bytes, old: bytes, key: str) -> str:
 def open_successor(sealed: str, old: bytes, key: SigningKey) -> bytes:
     """The new secret. Raises `BadMessage`."""
     try:
-        plain = crypto_box_seal_open(bytes.fromhex(sealed), exchange_key_of(key.public), exchange_secret_of(key.secret))
+        plaintext = crypto_box_seal_open(
+            bytes.fromhex(sealed), exchange_key_of(key.public), exchange_secret_of(key.secret)
+        )
     except CryptoError as error:
         raise BadMessage("the new secret is not encrypted for this machine's key", check="encryption") from error
-    mac, new = plain[:_MAC_BYTES], plain[_MAC_BYTES:]
+    mac, new = plaintext[:_MAC_BYTES], plaintext[_MAC_BYTES:]
     if not hmac.compare_digest(mac, _mac(old, "successor", new)):
         raise BadMessage("the new secret does not follow this machine's; run `weft secret set` here", check="secret")
     return new

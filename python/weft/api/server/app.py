@@ -148,7 +148,7 @@ class _Application:
                 if route.query is not None:
                     call.query = decode_query(route.query, fields)
             size_bytes = scope.get("state", {}).get(HEAD_BYTES, 0) + await _take_body(bound, call, media)
-            is_counted = size_bytes > SMALL_BYTES_MAX and not route.always_has_room
+            is_counted = size_bytes > SMALL_BYTES_MAX and not route.always_has_space
             answer = partial(self._answer_large, size_bytes) if is_counted else self._answer
             reply = await answer(bound, call)
             status, media_type = route.status, JSON
@@ -236,7 +236,7 @@ class _Application:
 
     async def _answer(self, bound: Bound, call: Call) -> Any:
         """Call the handler, unless too many requests are running. Heartbeats are not counted, since they wait."""
-        if bound.route.always_has_room:
+        if bound.route.always_has_space:
             return await bound.handler(call)
         if self._under_way_count >= REQUESTS_MAX:
             raise Unavailable(f"{self._under_way_count} requests are already in progress; try again", reason="busy")

@@ -7,7 +7,7 @@ from weft.model.constants import KIB, MIB
 HELD_BYTES_MAX: Final = 64 * MIB
 """For all connections of a server: four of the largest requests."""
 SMALL_BYTES_MAX: Final = 8 * KIB
-"""Nearly every request is smaller. Those are limited by the number of connections alone, and so always have room."""
+"""Nearly every request is smaller. Those are limited by the number of connections alone, and so always have space."""
 
 
 class Holder(Protocol):

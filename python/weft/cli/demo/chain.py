@@ -19,7 +19,7 @@ from weft.cli.chain_status import describe_margin, member_table
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
 from weft.client import Client
-from weft.config.chain import spell_member
+from weft.config.chain import format_member
 from weft.config.cluster_variables import OWN_SETTINGS
 from weft.config.machine_key import KEY_FILE, open_machine_key
 from weft.ledger.cometbft.program import find_program
@@ -86,7 +86,7 @@ class _Story:
         for number in range(COUNT):
             key, port = open_machine_key(self._directory(number)), self._crew.ports.first + number
             assert key is not None, "the directory is this user's"
-            members.append(spell_member(key.public.hex(), "127.0.0.1", port, port + COUNT))
+            members.append(format_member(key.public.hex(), "127.0.0.1", port, port + COUNT))
         founder = self._crew.start(
             "founder",
             *("-m", "weft.cli", "chain", "found", str(self._file), *members),

@@ -59,7 +59,7 @@ def run(console: Console, corpus: Corpus) -> None:
         url = start_coordinator(crew)
         console.print(f"coordinator at {url}")
         console.print("all data moves over TCP, as it would between machines")
-        # Room for the files, and for the same again, sorted, or for the last program.
+        # Space for the files, and for the same again, sorted, or for the last program.
         lend_bytes = _share_bytes(corpus.size_bytes) + _share_bytes(max(corpus.size_bytes, REMOTE_BYTES))
         nodes = {name: start_node(crew, name, url, lend_bytes) for name in LENDERS}
         for node in nodes.values():

@@ -28,7 +28,7 @@ from weft.cli.doctor.userfaultfd import check_userfaultfd
 from weft.cli.output import console, print_json
 from weft.cli.protection import describe_protection
 from weft.client import connect
-from weft.client.connection.command_timeout import PATIENCE_S, patience_for
+from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import PORT_FIRST, PORT_LAST
 from weft.model.errors import ClusterNotFound, WeftError
@@ -109,7 +109,7 @@ def examine(coordinator: str | None) -> list[Finding]:
 def check_coordinator(coordinator: str | None) -> Finding:
     """Check whether a coordinator answers at the configured address."""
     try:
-        with connect(coordinator, timeout=patience_for(coordinator)) as cluster:
+        with connect(coordinator, timeout=timeout_for(coordinator)) as cluster:
             health = cluster.health()
             # The health needs no token, and everything else does.
             with suppress(ClusterNotFound):
@@ -139,7 +139,7 @@ def check_coordinator(coordinator: str | None) -> Finding:
 def check_coordinators(coordinator: str | None) -> list[Finding]:
     """The coordinators that are down, or that run on removed machines."""
     try:
-        with connect(coordinator, timeout=PATIENCE_S) as cluster:
+        with connect(coordinator, timeout=TIMEOUT_S) as cluster:
             listed = cluster.ask(cluster.coordinator.overview()).coordinators or []
     except WeftError:
         return []
@@ -158,7 +158,7 @@ def check_coordinators(coordinator: str | None) -> list[Finding]:
 def check_encryption(coordinator: str | None) -> list[Finding]:
     """Which links of the cluster are encrypted. Empty without a cluster."""
     try:
-        with connect(coordinator, timeout=patience_for(coordinator)) as cluster:
+        with connect(coordinator, timeout=timeout_for(coordinator)) as cluster:
             protection = describe_protection(cluster.url, cluster.describe(), cluster.endpoints().endpoints)
     except WeftError:
         return []
@@ -173,7 +173,7 @@ def check_encryption(coordinator: str | None) -> list[Finding]:
 def check_reachability(coordinator: str | None) -> list[Finding]:
     """Nodes that cannot reach each other or cannot spill, those of this machine first. Empty without a coordinator."""
     try:
-        with connect(coordinator, timeout=patience_for(coordinator)) as cluster:
+        with connect(coordinator, timeout=timeout_for(coordinator)) as cluster:
             members = cluster.describe().members
     except WeftError:
         return []

@@ -9,7 +9,7 @@ from weft.client.connection.session import Session
 from weft.client.regions import worker_exit
 from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.lease_renewal import LEASE_RENEW_MS
-from weft.client.regions.undetached_attachments import RELEASE_PATIENCE_S
+from weft.client.regions.undetached_attachments import RELEASE_TIMEOUT_S
 from weft.model.errors import AttachmentNotFound, RegionNotFound, WeftError
 from weft.runtime.periodic import PeriodicTasks
 
@@ -54,7 +54,7 @@ def _release(
         return
     renewal.stop()
     try:
-        session.ask(session.coordinator.detach(name, attachment_id, RELEASE_PATIENCE_S))
+        session.ask(session.coordinator.detach(name, attachment_id, RELEASE_TIMEOUT_S))
     except AttachmentNotFound, RegionNotFound:
         pass
     except WeftError as failure:

@@ -15,7 +15,7 @@ from weft.api.regions import RegionInfo
 from weft.client.connection.session import Session
 from weft.client.formats.element_types import descr_of, dtype_of
 from weft.client.regions.region import Region
-from weft.client.regions.temporary_regions import with_room
+from weft.client.regions.temporary_regions import with_space
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import ArrayTooLarge, BadArgument, CapacityExceeded, RegionExists, RegionNotFound, RegionNotReady
 from weft.model.region import Replicas
@@ -25,7 +25,7 @@ from weft.model.stripes import STRIPE_BYTES
 ShapeLike = SupportsIndex | Iterable[SupportsIndex]
 
 _PLANS_MAX: Final = 3
-"""A lender that restarts or runs short while it reserves memory fails the plan, although others may have room."""
+"""A lender that restarts or runs short while it reserves memory fails the plan, although others may have space."""
 _PAUSE_S: Final = 0.1
 _AXES_MAX: Final = 64
 """NumPy's limit, and that of `ArrayDescription`."""
@@ -100,7 +100,7 @@ def _plan(
 ) -> RegionInfo:
     plan = partial(session.coordinator.plan_array, name, size_bytes, description, replicas, temporary=temporary)
     try:
-        return with_room(session, lambda: session.ask(plan()))
+        return with_space(session, lambda: session.ask(plan()))
     except CapacityExceeded as error:
         note = f". Every array and shared value takes at least {format_size(STRIPE_BYTES)}, so combine small ones"
         message = f"cannot allocate {description}: {error.message}{note if size_bytes < STRIPE_BYTES else ''}"

@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from weft import config
-from weft.api.client.coordinator_api import PATIENCE_S, CoordinatorApi, endpoint_records
+from weft.api.client.coordinator_api import TIMEOUT_S, CoordinatorApi, endpoint_records
 from weft.api.client.endpoint_list import Directory
 from weft.api.client.flow import Flow, run
 from weft.api.client.followed_keyring import FollowedKeyring
-from weft.api.client.interfaces import Chance, SyncClock, SyncHttp
-from weft.api.client.system_clock import SyncSystemClock, system_chance
+from weft.api.client.interfaces import Rng, SyncClock, SyncHttp
+from weft.api.client.system_clock import SyncSystemClock, system_rng
 from weft.client.connection.endpoint import client_endpoint
 from weft.client.connection.local_nodes import prefer_loopback
 from weft.dataplane.connector import Connector
@@ -49,10 +49,10 @@ class Session(Closeable):
         token: str | Callable[[], str | None] | None,
         holder: str | None,
         others: Sequence[str] = (),
-        patience_s: float = PATIENCE_S,
+        timeout_s: float = TIMEOUT_S,
         outage_timeout_s: float = 0.0,
         clock: SyncClock | None = None,
-        chance: Chance | None = None,
+        rng: Rng | None = None,
     ) -> None:
         self._http = http
         self.outage_timeout_s = outage_timeout_s
@@ -61,8 +61,8 @@ class Session(Closeable):
         self._is_secret_given = secret is not None
         self._holder = holder
         self._clock = clock or SyncSystemClock()
-        self._chance = chance or system_chance()
-        self.coordinator = CoordinatorApi(token, patience_s)
+        self._rng = rng or system_rng()
+        self.coordinator = CoordinatorApi(token, timeout_s)
         self.attachments: weakref.WeakSet[Leased] = weakref.WeakSet()
         self._caller: tuple[Endpoint, Connector] | None = None
         self._endpoint_lock = threading.Lock()
@@ -145,7 +145,7 @@ class Session(Closeable):
 
     def ask[T](self, flow: Flow[T]) -> T:
         """Run one of the coordinator's flows."""
-        return run(flow, self._http, self._clock, self._chance)
+        return run(flow, self._http, self._clock, self._rng)
 
     def close(self) -> None:
         """End open attachments as at the end of the program, and close the connections to the coordinator.

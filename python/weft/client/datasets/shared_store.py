@@ -21,7 +21,7 @@ from weft.model.errors import InvalidField, WeftError
 from weft.runtime import forked_children
 from weft.runtime.periodic import PeriodicTasks
 
-_PATIENCE_MS: Final = 3_000
+_TIMEOUT_MS: Final = 3_000
 """Far longer than for other caches: a busy lender still answers sooner than the source does to every host."""
 _LEASE_MS: Final = 5_000
 _RENEWAL_S: Final = 1.0
@@ -39,7 +39,7 @@ class SharedStore:
     def __init__(self, connect: Callable[[], Session], name: str) -> None:
         self._link: CacheLink | None = None
         try:
-            self._link = CacheLink(connect(), name, None, _PATIENCE_MS)
+            self._link = CacheLink(connect(), name, None, _TIMEOUT_MS)
         except InvalidField:
             raise
         except WeftError as error:

@@ -2,7 +2,7 @@
 
 A regular file appears complete or not at all, with its old mode and owner or those of a new file. Other targets keep
 their kind: a link is followed, and a device, a pipe or an open file is written to. A file with several names, or in a
-folder that cannot be written, is overwritten in place once the content is here and the disk has room for it.
+folder that cannot be written, is overwritten in place once the content is here and the disk has space for it.
 
 What if the path is /dev/stdout? It names an open file of this process, perhaps one to which a script appends. That
 file is written to at its position, because opening it again would truncate it.
@@ -149,12 +149,12 @@ def _stream(produce: Produce, descriptor: int) -> None:
     with open(descriptor, "wb", buffering=0, closefd=False) as file:
         produce(write)
         if is_file:
-            # A network file system may only now find that there is no room.
+            # A network file system may only now find that there is no space.
             os.fsync(descriptor)
 
 
 def _reserve(file: BinaryIO, size_bytes: int) -> None:
-    """Make the disk reserve the room before the earlier content of a file is overwritten."""
+    """Make the disk reserve the space before the earlier content of a file is overwritten."""
     before_bytes = os.fstat(file.fileno()).st_size
     try:
         os.posix_fallocate(file.fileno(), 0, max(size_bytes, 1))

@@ -46,7 +46,7 @@ from weft.model.errors import (
     TimedOut,
     WeftError,
 )
-from weft.model.ids import Incarnation, spell_incarnation
+from weft.model.ids import Incarnation, format_incarnation
 from weft.runtime.periodic import PeriodicTasks
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class PagerHandle:
         self._cluster = cluster
         self._memory = memory
         self._host = host
-        self._incarnation = spell_incarnation(Incarnation(incarnation))
+        self._incarnation = format_incarnation(Incarnation(incarnation))
         self._choice = choice
         self._member: RangeMember | None = None
         self._total_nodes = total_nodes

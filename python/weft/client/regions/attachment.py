@@ -19,7 +19,7 @@ from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.lease_renewal import Lease, flush_and_refuse_writes, flush_with_failover, start_renewal
 from weft.client.regions.region_transports import Lender
 from weft.client.regions.undetached_attachments import (
-    RELEASE_PATIENCE_S,
+    RELEASE_TIMEOUT_S,
     finish,
     release_lease,
 )
@@ -400,7 +400,7 @@ class Attachment:
         else:
             self._memory.close()
         try:
-            self._release(RELEASE_PATIENCE_S if kind is not None else None)
+            self._release(RELEASE_TIMEOUT_S if kind is not None else None)
         except WeftError as silent:
             _log.warning(
                 "region %r is flushed and unmapped, but its lease could not be released and will expire: %s",
@@ -436,11 +436,11 @@ class Attachment:
         self._finish = weakref.finalize(self, finish, self._memory, self._lease, self._renewal, self._lock, os.getpid())
         worker_exit.remember(self, self._finish)
 
-    def _release(self, patience_s: float | None) -> None:
+    def _release(self, timeout_s: float | None) -> None:
         if self._finish.detach() is None:
             return
         self._renewal.stop()
-        release_lease(self._lease, self._lock, patience_s)
+        release_lease(self._lease, self._lock, timeout_s)
 
 
 def _keeps_writes(kind: type[BaseException] | None, error: BaseException | None) -> bool:

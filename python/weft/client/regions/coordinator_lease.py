@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Callable
 
-from weft.api.client.coordinator_api import ATTACH_PATIENCE_S, endpoint_records
+from weft.api.client.coordinator_api import ATTACH_TIMEOUT_S, endpoint_records
 from weft.api.regions import AttachmentOpenedBody, FaultCounts, FaultsBody
 from weft.client.connection.local_nodes import prefer_loopback
 from weft.client.connection.session import Session
@@ -51,13 +51,13 @@ class CoordinatorLease:
         """A number that grows whenever `peers` finds that a lender has another address."""
         return self._address_generation
 
-    def release(self, patience_s: float | None = None) -> None:
+    def release(self, timeout_s: float | None = None) -> None:
         """Release the lease, with the last counts of faults."""
         # If the lease is gone already, it was taken over or the region was deleted, and nothing is left to release.
         with contextlib.suppress(AttachmentNotFound, RegionNotFound):
             last = self.faults()
             counts = FaultCounts(last.local_faults, last.remote_faults, last.remote_fault_us_sum)
-            flow = self._session.coordinator.detach(self._name, self._attachment_id, patience_s, counts)
+            flow = self._session.coordinator.detach(self._name, self._attachment_id, timeout_s, counts)
             self._session.ask(flow)
 
     def follow_layout(self, memory: FollowedMemory) -> bool:
@@ -89,4 +89,4 @@ class CoordinatorLease:
 def release_quietly(lease: CoordinatorLease) -> None:
     """Release a lease after a failed attach, without hiding that failure."""
     with contextlib.suppress(WeftError):
-        lease.release(ATTACH_PATIENCE_S)
+        lease.release(ATTACH_TIMEOUT_S)

@@ -21,7 +21,7 @@ from weft.runtime.periodic import PeriodicTasks
 _log = logging.getLogger(__name__)
 
 _LOOK_S: Final = 0.5
-_RELEASE_PATIENCE_S: Final = 2.0
+_RELEASE_TIMEOUT_S: Final = 2.0
 
 _left: set[str] = set()
 os.register_at_fork(after_in_child=_left.clear)
@@ -39,7 +39,7 @@ def release_after_descendants(lease: Lease, lock: HolderLock) -> None:
         if not lock.take_alone():
             return _LOOK_S
         try:
-            lease.release(_RELEASE_PATIENCE_S)
+            lease.release(_RELEASE_TIMEOUT_S)
             lock.release()
         except WeftError as failure:
             _log.info("attachment %s could not be released and will expire: %s", lock.attachment_id, failure)

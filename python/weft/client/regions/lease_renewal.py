@@ -61,7 +61,7 @@ class Lease(Protocol):
     def coordinator_url(self) -> str:
         """The URL of the coordinator that keeps the lease."""
 
-    def release(self, patience_s: float | None = None) -> None:
+    def release(self, timeout_s: float | None = None) -> None:
         """Release the lease."""
 
 

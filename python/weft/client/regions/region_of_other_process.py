@@ -23,7 +23,7 @@ from weft.client.regions.lease_renewal import start_renewal
 from weft.client.regions.leased_memory import Bands, Extents
 from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import Lender
-from weft.client.regions.temporary_regions import with_room
+from weft.client.regions.temporary_regions import with_space
 from weft.client.regions.undetached_attachments import release_lease
 from weft.dataplane import RdmaRecord
 from weft.model.errors import CapacityExceeded
@@ -31,7 +31,7 @@ from weft.model.errors import CapacityExceeded
 Say = Callable[[str, Mapping[str, Any]], None]
 """Sends a message of this name to the pager."""
 
-_RELEASE_PATIENCE_S: Final = 5.0
+_RELEASE_TIMEOUT_S: Final = 5.0
 
 
 class RemotePlace:
@@ -116,7 +116,7 @@ class RemotePlace:
         """Release the lease. The region ends with it."""
         self.closed = True
         self._renewal.stop()
-        release_lease(self._lease, self._lock, _RELEASE_PATIENCE_S)
+        release_lease(self._lease, self._lock, _RELEASE_TIMEOUT_S)
 
     def renew_grant(self, grant: bytes) -> None:
         """Pass a new grant on."""
@@ -162,7 +162,7 @@ def _make_region(
         return session.ask(coordinator.plan_region(name, size_bytes, replicas=replicas, temporary=True, borrower=here))
 
     try:
-        with_room(session, plan)
+        with_space(session, plan)
         opened = session.ask(coordinator.attach(name, "exclusive", session.holder, takeover=False))
     except CapacityExceeded:
         making.release()

@@ -18,8 +18,8 @@ from weft.client.regions.region_layout import is_moving
 from weft.model.errors import AttachmentNotFound, CapacityExceeded, RegionNotFound, TimedOut
 
 
-def with_room[Answer](session: Session, plan: Callable[[], Answer]) -> Answer:
-    """Plan a region. If there is no room, free the memory of killed programs and plan it again.
+def with_space[Answer](session: Session, plan: Callable[[], Answer]) -> Answer:
+    """Plan a region. If there is no space, free the memory of killed programs and plan it again.
 
     The coordinator advises to lend more with `weft node`, which is not what people of a machine with `weft up` typed.
     """

@@ -29,7 +29,7 @@ _OTHERS_S = 2.0
 """How long the lenders that still answer get to do so, besides the time for the bytes."""
 
 # How long releasing the lease may take when nothing waits for it.
-RELEASE_PATIENCE_S = 2.0
+RELEASE_TIMEOUT_S = 2.0
 
 
 def finish(memory: RegionMemory, lease: Lease, renewal: PeriodicTasks, lock: HolderLock, process_id: int) -> None:
@@ -40,13 +40,13 @@ def finish(memory: RegionMemory, lease: Lease, renewal: PeriodicTasks, lock: Hol
         _flush(memory, lease)
     renewal.stop()
     try:
-        release_lease(lease, lock, _BRIEFLY_S if _is_silent(lease.coordinator_url) else RELEASE_PATIENCE_S)
+        release_lease(lease, lock, _BRIEFLY_S if _is_silent(lease.coordinator_url) else RELEASE_TIMEOUT_S)
     except WeftError as silent:
         _silent_since_s[lease.coordinator_url, ""] = time.monotonic()
         _log.info("the lease of region %r could not be released and will expire: %s", memory.region, silent)
 
 
-def release_lease(lease: Lease, lock: HolderLock, patience_s: float | None) -> None:
+def release_lease(lease: Lease, lock: HolderLock, timeout_s: float | None) -> None:
     """Release the lease, then the lock. If the coordinator does not answer, the next program on this machine that wants
     the region finds the attachment abandoned and ends it.
 
@@ -57,7 +57,7 @@ def release_lease(lease: Lease, lock: HolderLock, patience_s: float | None) -> N
             release_after_descendants(lease, lock)
         return
     try:
-        lease.release(patience_s)
+        lease.release(timeout_s)
     except BaseException:
         lock.abandon()
         raise

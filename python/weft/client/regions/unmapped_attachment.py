@@ -23,7 +23,7 @@ from weft.client.regions.leased_memory import Bands, Extents
 from weft.client.regions.region import refuse_damaged
 from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import Lender
-from weft.client.regions.undetached_attachments import RELEASE_PATIENCE_S, release_lease
+from weft.client.regions.undetached_attachments import RELEASE_TIMEOUT_S, release_lease
 from weft.dataplane import RdmaRecord, RegionPages
 from weft.dataplane.region_errors import name_region, naming_region
 from weft.model.constants import PAGE_BYTES
@@ -99,7 +99,7 @@ def attach_unmapped(session: Session, name: str, *, writes: bool = False) -> Ite
     mode = "exclusive" if writes else "read"
     opened = session.ask(session.coordinator.attach(name, mode, session.holder, takeover=False))
     lease, lock = CoordinatorLease(session, opened, only), HolderLock(opened.attachment_id)
-    patience_s: float | None = RELEASE_PATIENCE_S
+    timeout_s: float | None = RELEASE_TIMEOUT_S
     try:
         lenders = lease.transports.lenders(prefer_loopback(endpoint_records(opened.endpoints)))
         attachment = UnmappedAttachment(name, _connect(session, opened, lenders, near=only in (None, "ipc")), lease)
@@ -108,13 +108,13 @@ def attach_unmapped(session: Session, name: str, *, writes: bool = False) -> Ite
             yield attachment
             if writes:
                 attachment.flush()
-            patience_s = None  # Sealing needs the release, so wait as long as for any other request.
+            timeout_s = None  # Sealing needs the release, so wait as long as for any other request.
         finally:
             attachment.closed = True
             renewal.stop()
     finally:
         try:
-            release_lease(lease, lock, patience_s)
+            release_lease(lease, lock, timeout_s)
         except WeftError as error:
             _log.warning("the lease of region %r could not be released and will expire: %s", name, error)
 

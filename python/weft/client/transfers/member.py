@@ -47,13 +47,13 @@ from weft.model.errors import (
     NotSupported,
     WeftError,
 )
-from weft.model.ids import Incarnation, parse_node_id, spell_incarnation
+from weft.model.ids import Incarnation, format_incarnation, parse_node_id
 from weft.runtime.closing import Closeable
 
 _log = logging.getLogger(__name__)
 
 # Deadline of one request; the next heartbeat repeats it anyway.
-_PATIENCE_S: Final = 2.0
+_TIMEOUT_S: Final = 2.0
 # Pause while the coordinator is unavailable; it doubles from the first to the longest.
 _PAUSE_FIRST_S: Final = 0.1
 _PAUSE_LONGEST_S: Final = 5.0
@@ -186,7 +186,7 @@ class Member(Closeable):
         self._stopped.set()
         self._news.set()
         with contextlib.suppress(WeftError):
-            self._session.ask(self._coordinator.leave(self.name, _PATIENCE_S))
+            self._session.ask(self._coordinator.leave(self.name, _TIMEOUT_S))
         for thread in self._threads:
             if thread.is_alive() and thread is not threading.current_thread():
                 thread.join(_STOP_S)
@@ -293,7 +293,7 @@ class Member(Closeable):
 
     def _beat(self, wait_ms: int) -> None:
         try:
-            reply = self._session.ask(self._coordinator.beat(self.name, self._body(wait_ms), _PATIENCE_S))
+            reply = self._session.ask(self._coordinator.beat(self.name, self._body(wait_ms), _TIMEOUT_S))
         except NodeNotFound, ClusterNotFound:
             if not self._stopped.wait(_PAUSE_FIRST_S):
                 # The node was removed, or the coordinator lost its log: register again.
@@ -309,7 +309,7 @@ class Member(Closeable):
 
     def _body(self, wait_ms: int) -> BeatBody:
         return BeatBody(
-            incarnation=spell_incarnation(Incarnation(self.endpoint.incarnation)),
+            incarnation=format_incarnation(Incarnation(self.endpoint.incarnation)),
             generation=self._generation,
             wait_ms=wait_ms,
             observations=Observations(lend_bytes=0, peers=[_peer_report(peer) for peer in self._busiest_peers()]),

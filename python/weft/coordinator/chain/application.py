@@ -71,12 +71,12 @@ class ChainApplication:
 
     def propose(self, waiting: Sequence[bytes]) -> Sequence[bytes]:
         chosen: dict[int, tuple[bytes, Request]] = {}
-        room_bytes = REQUESTS_BYTES_MAX
+        space_bytes = REQUESTS_BYTES_MAX
         for transaction in waiting:
-            request = self._next_request(transaction) if len(transaction) <= room_bytes else None
+            request = self._next_request(transaction) if len(transaction) <= space_bytes else None
             if request is not None and request.member not in chosen:
                 chosen[request.member] = transaction, request
-                room_bytes -= len(transaction)
+                space_bytes -= len(transaction)
         if not chosen:
             return []
         transactions, requests = zip(*chosen.values(), strict=True)

@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from weft.coordinator.chain.requests import Request, Submitted, spell_secret
+from weft.coordinator.chain.requests import Request, Submitted, format_secret
 from weft.coordinator.writer.deciding import PUBLISHER
-from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, spell_cause
-from weft.ledger.core.decision_context import CHANCE_BYTES, DecisionContext
+from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, format_cause
+from weft.ledger.core.decision_context import RNG_BYTES, DecisionContext
 from weft.ledger.core.dispatch import apply, decide
 from weft.ledger.core.state import Draft, State
 from weft.model import commands
@@ -156,9 +156,9 @@ class _Block:
         return canonical_bytes(batch) if self._entries else b""
 
     def _context(self, request: Request | None = None, actor: str | None = None) -> DecisionContext:
-        chance = log_digest(b"%s %d %d" % (self._state.marks.log_digest, self._marks.at_ms, len(self._entries)))
+        rng = log_digest(b"%s %d %d" % (self._state.marks.log_digest, self._marks.at_ms, len(self._entries)))
         silent = frozenset() if request is None else request.silent
-        return DecisionContext(now_ms=self._marks.at_ms, chance=chance[:CHANCE_BYTES], silent=silent, actor=actor)
+        return DecisionContext(now_ms=self._marks.at_ms, rng=rng[:RNG_BYTES], silent=silent, actor=actor)
 
     def _check_sender(self, request: Request, command: commands.Command) -> None:
         is_writer = (request.member, request.reign) == (self._marks.writer, self._marks.reign)
@@ -181,7 +181,7 @@ class _Block:
         if not isinstance(event, RotationAdvanced):
             return
         recipients = {one.key for one in event.rotation.recipients if one.node_id is None}
-        secret = spell_secret(event.rotation.serial, event.rotation.secret_id)
+        secret = format_secret(event.rotation.serial, event.rotation.secret_id)
         for member, marks in zip(members, self._marks.members, strict=True):
             if member.key not in recipients:
                 raise RotationRefused(
@@ -226,4 +226,4 @@ def _open(submitted: Submitted) -> tuple[commands.Command, str]:
         raise InvalidField(f"the command is malformed: {error}", field="command") from None
     if canonical_bytes(command) != submitted.command:
         raise InvalidField("the command is not in canonical form", field="command")
-    return command, spell_cause(Cause(RequestId(submitted.request_id), submitted.is_named), command)
+    return command, format_cause(Cause(RequestId(submitted.request_id), submitted.is_named), command)

@@ -35,7 +35,7 @@ from weft.runtime.telemetry import Log, Metrics
 
 async def found_chain(
     path: Path,
-    spelled: Sequence[str],
+    formatted: Sequence[str],
     settings: config.CoordinatorSettings,
     env: Mapping[str, str],
     clock: Clock,
@@ -48,7 +48,7 @@ async def found_chain(
     """
     directory = settings.data_dir
     before = stored_chain(directory)
-    members = list(before.members) if before is not None and not spelled else _parse_members(spelled)
+    members = list(before.members) if before is not None and not formatted else _parse_members(formatted)
     _check_unused(path, directory)
     if member_key(directory).public.hex() not in {member.key for member in members}:
         raise Misconfigured("this machine must be a member; add what `weft chain key` prints here", variable="MEMBER")
@@ -89,8 +89,8 @@ def _check_unused(path: Path, directory: Path) -> None:
         raise Misconfigured(f"{path} exists, or is Weft's own copy; choose another name", variable="FILE")
 
 
-def _parse_members(spelled: Sequence[str]) -> list[ChainMember]:
-    members = [parse_member(text) for text in spelled]
+def _parse_members(formatted: Sequence[str]) -> list[ChainMember]:
+    members = [parse_member(text) for text in formatted]
     if not MEMBERS_MIN <= len(members) <= COORDINATORS_MAX:
         raise Misconfigured(
             f"a chain has {MEMBERS_MIN} to {COORDINATORS_MAX} members, not {len(members)}; pass what `weft chain key` "

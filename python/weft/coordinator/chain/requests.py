@@ -29,7 +29,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     `nonce` tells the member whether that one was its own, and not an earlier process's. `attempt` makes the engines
     pass the request on again. `reign` is the term that began with the writer's election, as far as the member knows.
     If it `complains` of that writer, its `process` stands for the next term. `secret_id` names its newest secret,
-    as `spell_secret` does.
+    as `format_secret` does.
     """
 
     chain: str
@@ -53,7 +53,7 @@ def chain_key(machine_key: SigningKey) -> SigningKey:
     return SigningKey(machine_key.secret[:SEED_BYTES], Domain.CHAIN)
 
 
-def spell_secret(serial: int, secret_id: str) -> str:
+def format_secret(serial: int, secret_id: str) -> str:
     """A secret's name in a request. It has the serial number, because a member exits if the log has a higher one."""
     return f"{serial}:{secret_id}"
 

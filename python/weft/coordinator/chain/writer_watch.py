@@ -30,7 +30,7 @@ class WriterWatch:
         self._poll_ms = min(_POLL_MS_MAX, lease_ms // _POLLS_PER_LEASE)
         self._blocks = Changes(clock)
         self._links: dict[int, AsyncHttp] = {}
-        self._reign, self._seen_ms = backend.marks.reign, clock.monotonic_ms()
+        self._term, self._seen_ms = backend.marks.reign, clock.monotonic_ms()
         self._polled_ms: dict[int, int] = {}
         self._ordered: Term | None = None
 
@@ -52,8 +52,8 @@ class WriterWatch:
     def on_block(self) -> None:
         """Note a committed block."""
         backend = self._backend
-        if backend.marks.reign != self._reign:
-            self._reign, self._seen_ms = backend.marks.reign, self._clock.monotonic_ms()
+        if backend.marks.reign != self._term:
+            self._term, self._seen_ms = backend.marks.reign, self._clock.monotonic_ms()
             others = set(range(len(backend.marks.members))) - {backend.member}
             self._polled_ms = dict.fromkeys(others, self._seen_ms)
         if self._is_vacant():

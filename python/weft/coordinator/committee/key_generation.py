@@ -112,10 +112,10 @@ class KeySessions:
         packages: dict[int, bytes] = {}
         for number, sealed in request.packages.items():
             if number != session.member:
-                plain = decrypt_from(self._post.key, _key_of(session, number), sealed)
-                if not plain.startswith(request.session):
+                plaintext = decrypt_from(self._post.key, _key_of(session, number), sealed)
+                if not plaintext.startswith(request.session):
                     raise VoteRefused(f"the package of member {number} is from another attempt", check="session")
-                packages[number] = plain[len(request.session) :]
+                packages[number] = plaintext[len(request.session) :]
         share = session.generation.finish(packages)
         begun = session.begun
         committee = Committee(

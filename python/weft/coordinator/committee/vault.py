@@ -96,13 +96,13 @@ class FileVault:
             if not sealed:
                 continue
             try:
-                plain = self._open(name, sealed)
+                plaintext = self._open(name, sealed)
             except Misconfigured as refused:
                 # After a crash, the file that was being written is unreadable. Both are if the cluster's secret has
                 # changed.
                 error = refused
                 continue
-            found.append(_Stored(_SERIAL.unpack_from(plain)[0], plain[_SERIAL.size :], slot_bytes))
+            found.append(_Stored(_SERIAL.unpack_from(plaintext)[0], plaintext[_SERIAL.size :], slot_bytes))
         if not found:
             raise error or Misconfigured(f"{self._directory / name} is empty; restore or remove it", variable="")
         return max(found)

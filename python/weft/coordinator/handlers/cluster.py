@@ -21,7 +21,7 @@ from weft.coordinator.writer.writer import Writer
 from weft.ledger.core.cluster import existing_cluster
 from weft.model.commands import DestroyCluster
 from weft.model.events import ClusterDestroyed
-from weft.model.ids import spell_node_id
+from weft.model.ids import format_node_id
 from weft.model.node import Node
 
 _AT_ONCE: Final = 512
@@ -96,5 +96,5 @@ class ClusterHandlers:
 
 def _order(node: Node) -> tuple[int, str]:
     """The sort key of members: numeric ids by number first, then names alphabetically."""
-    spelled = spell_node_id(node.node_id)
-    return (spelled, "") if isinstance(spelled, int) else (2**63, spelled)
+    formatted = format_node_id(node.node_id)
+    return (formatted, "") if isinstance(formatted, int) else (2**63, formatted)

@@ -18,7 +18,7 @@ from weft.ledger.core.cluster import existing_cluster
 from weft.ledger.core.endpoint import existing_endpoint
 from weft.ledger.core.state import Draft, State
 from weft.model.events import Event
-from weft.model.ids import Generation, NodeId, parse_node_id, spell_node_id
+from weft.model.ids import Generation, NodeId, format_node_id, parse_node_id
 
 ENDPOINTS_GONE_MAX: Final = 4_096
 """Removed endpoints remembered for nodes that ask for changes. A node that asks later gets the whole list."""
@@ -75,7 +75,7 @@ class EndpointHandlers:
         node_id = parse_node_id(call.path["node_id"])
         command = endpoint_to_command(node_id, call.body)
         await self._writer.submit(command, call.cause)
-        return EndpointRegisteredBody(node_id=spell_node_id(node_id), transport_type=call.body.transport_type)
+        return EndpointRegisteredBody(node_id=format_node_id(node_id), transport_type=call.body.transport_type)
 
     async def show_endpoint(self, call: Call) -> EndpointInfo:
         """GET /nodes/{node_id}/endpoint."""
@@ -88,10 +88,10 @@ class EndpointHandlers:
         if since is not None and source == self._source and self._since <= since <= version:
             changed = {node_id: self._known[node_id] for node_id in _later_than(self._changed, since)}
             removed = sorted(_later_than(self._gone, since))
-            return self._spell(cluster.name, self._listed(changed), since=since, removed=removed)
+            return self._format(cluster.name, self._listed(changed), since=since, removed=removed)
         if self._all_version != version:
             self._all, self._all_version = self._listed(self._known), version
-        return self._spell(cluster.name, self._all, is_versioned=since is not None)
+        return self._format(cluster.name, self._all, is_versioned=since is not None)
 
     def _encoded(self, node_id: NodeId) -> msgspec.Raw:
         endpoint = self._writer.state.endpoints.get(node_id)
@@ -101,7 +101,7 @@ class EndpointHandlers:
     def _listed(self, endpoints: Mapping[NodeId, msgspec.Raw]) -> msgspec.Raw:
         return msgspec.Raw(self._encode(dict(sorted(endpoints.items()))))
 
-    def _spell(
+    def _format(
         self,
         cluster_name: str,
         endpoints: msgspec.Raw,

@@ -25,7 +25,7 @@ from weft.api.engine_nodes import (
     status_of,
 )
 from weft.api.fields import copy_fields, iso_time
-from weft.api.heartbeat import SeatBody
+from weft.api.heartbeat import ReplicaKeyBody
 from weft.api.route import Route
 from weft.api.server import Call, Handler
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -184,7 +184,7 @@ class PoolNodeHandlers:
             ]
         )
 
-    def take_pools(self, node: Node, pools: list[PoolBody], seats: list[SeatBody] | None = None) -> bool:
+    def take_pools(self, node: Node, pools: list[PoolBody], seats: list[ReplicaKeyBody] | None = None) -> bool:
         """Take in the pools that a node described in a heartbeat of any API. A pool it does not name no longer exists.
 
         With `seats`, the node named all pools there and described only some, because a heartbeat could not carry them
@@ -213,14 +213,18 @@ class PoolNodeHandlers:
         self._observations.store_pools(LOCAL, pools)
         self._bindings.see(None, pools)
 
-    def _take_part(self, node: Node, pools: list[PoolBody], seats: list[SeatBody]) -> bool:
+    def _take_part(self, node: Node, pools: list[PoolBody], seats: list[ReplicaKeyBody]) -> bool:
         unregistered = self._leave_out(node, seats)
-        named = [(seat.pool_id, seat.replica_id) for seat in seats if seat.pool_id not in unregistered]
+        named = [
+            (replica_key.pool_id, replica_key.replica_id)
+            for replica_key in seats
+            if replica_key.pool_id not in unregistered
+        ]
         is_whole = self._observations.store_some_pools(node.node_id, map(body_to_pool, pools), named)
         self._bindings.see(node.node_id, self._observations.pools_of(node.node_id).values())
         return not is_whole
 
-    def _leave_out(self, node: Node, pools: Sequence[PoolBody | SeatBody]) -> frozenset[str]:
+    def _leave_out(self, node: Node, pools: Sequence[PoolBody | ReplicaKeyBody]) -> frozenset[str]:
         """The pools among these that the node did not register. Logs them once."""
         node_id, nodes = node.node_id, self._writer.state.nodes
         unregistered = _unregistered(node, pools)
@@ -268,7 +272,7 @@ class PoolNodeHandlers:
         )
 
 
-def _unregistered(node: Node, pools: Iterable[PoolBody | SeatBody]) -> frozenset[str]:
+def _unregistered(node: Node, pools: Iterable[PoolBody | ReplicaKeyBody]) -> frozenset[str]:
     """The pools among these that a node did not register; none for a node that registered no pools at all."""
     if node.engines is None:
         return frozenset()

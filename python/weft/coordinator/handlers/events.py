@@ -123,7 +123,7 @@ class EventHandlers:
                         if not follow and after > end:
                             return
                         seen = since.event if after == since.position else None
-                        if part := self._spell(sealed, seen):
+                        if part := self._format(sealed, seen):
                             yield part
                 if not follow:
                     return
@@ -157,7 +157,7 @@ class EventHandlers:
             return None
         return [sealed for sealed in self._recent if sealed.batch.position > after] or None
 
-    def _spell(self, sealed: SealedBatch, seen: int | None) -> bytes:
+    def _format(self, sealed: SealedBatch, seen: int | None) -> bytes:
         """A batch's events in the stream's format, leaving out those up to index `seen`."""
         batch, parts = sealed.batch, []
         for index, entry in enumerate(batch.entries):

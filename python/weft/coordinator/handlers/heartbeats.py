@@ -29,7 +29,7 @@ from weft.ledger.core.lender_reports import LenderReport, is_provisional
 from weft.ledger.core.node import existing_node
 from weft.ledger.core.region import USABLE_STATES
 from weft.model.errors import NodeNotFound, WeftError
-from weft.model.ids import Generation, NodeId, RegionId, parse_incarnation, parse_node_id, spell_incarnation
+from weft.model.ids import Generation, NodeId, RegionId, format_incarnation, parse_incarnation, parse_node_id
 from weft.model.node import NodeStatus
 from weft.model.region import Replica
 from weft.runtime.telemetry import Metrics
@@ -212,7 +212,7 @@ class HeartbeatHandlers:
         torn = {one: self._beats.torn_mark(one, place) for one in held.extent.replicas}
         mark = torn[held.extent.primary]
         replicas: list[tuple[str, str]] = [
-            (one.node_id, spell_incarnation(one.incarnation)) for one in held.extent.replicas if torn[one] == mark
+            (one.node_id, format_incarnation(one.incarnation)) for one in held.extent.replicas if torn[one] == mark
         ]
         return ExtentSource(fill=held.copy.is_filling, torn=mark, replicas=replicas)
 

@@ -132,7 +132,7 @@ class AvailabilityHandlers:
         """GET /da/routing."""
         now = self._now()
         return DaRouting(
-            current_state=_spell_role(now),
+            current_state=_format_role(now),
             primary_healthy=now is not None and now.is_healthy(Role.PRIMARY),
             secondary_healthy=now is not None and now.is_healthy(Role.SECONDARY),
             emergency_healthy=now is not None and now.is_healthy(Role.EMERGENCY),
@@ -154,7 +154,7 @@ class AvailabilityHandlers:
         return FallbackStatus(
             current_status=_STATUS[now.standing],
             fallback_active=now.is_on_fallback,
-            fallback_reason=_spell_reason(now, brings=self._configured().followers[Role.PRIMARY].is_copying),
+            fallback_reason=_format_reason(now, brings=self._configured().followers[Role.PRIMARY].is_copying),
             pending_reconcile_count=now.pending,
             last_fallback_at=now.last_fallback_at_ms,
         )
@@ -209,14 +209,14 @@ class AvailabilityHandlers:
         now = None if role == "follower" else self._now()
         ledger = state.ledger
         return HealthBody(
-            status=self._spell_health(now) if role != "follower" else _FOLLOWING[bool(sees_writer)],
+            status=self._format_health(now) if role != "follower" else _FOLLOWING[bool(sees_writer)],
             role=role,
             writer="" if ledger is None else ledger.address or ledger.writer,
             cluster_active=state.cluster is not None,
             version=self._version,
             position=state.marks.position,
             da_available=now is not None and now.active is not None,
-            da_health=None if now is None else _spell_layer_health(now),
+            da_health=None if now is None else _format_layer_health(now),
             da_state=None if now is None else now.standing.value,
             metrics=DaMetrics() if now is None else self._active_metrics(),
             trouble=self.find_trouble() or UNSET,
@@ -240,8 +240,8 @@ class AvailabilityHandlers:
         return SystemInfo(
             version=self._version,
             node_count=len(self._writer.state.nodes),
-            da_status=unknown if now is None else _spell_layer_health(now),
-            routing_state=_spell_role(now),
+            da_status=unknown if now is None else _format_layer_health(now),
+            routing_state=_format_role(now),
             fallback_active=now is not None and now.is_on_fallback,
             da_state=None if now is None else now.standing.value,
         )
@@ -297,14 +297,14 @@ class AvailabilityHandlers:
             raise NoLayer(_UNCONFIGURED)
         return self._availability
 
-    def _spell_health(self, now: Routing | None) -> str:
+    def _format_health(self, now: Routing | None) -> str:
         if not self._writer.is_writing or (now is not None and (now.active is None or now.fork)) or self.find_trouble():
             return "unavailable"
         if now is None:
             return "healthy"
         is_well = now.standing is LayerStanding.HEALTHY and self._write_trouble(now) is None
         word = "healthy" if is_well else "degraded"
-        return f"{word} (routing: {_spell_role(now)})"
+        return f"{word} (routing: {_format_role(now)})"
 
     def _active_metrics(self) -> DaMetrics:
         availability, now = self._availability, self._now()
@@ -328,17 +328,17 @@ class AvailabilityHandlers:
         ]
 
 
-def _spell_role(now: Routing | None) -> RoleName:
+def _format_role(now: Routing | None) -> RoleName:
     return (Role.PRIMARY if now is None or now.active is None else now.active).value
 
 
-def _spell_layer_health(now: Routing) -> str:
+def _format_layer_health(now: Routing) -> str:
     """The storage API shows health as the debug text of a Rust `Result`."""
     health = LayerHealth.UNAVAILABLE if now.active_health is None else now.active_health
     return f"Ok({health.value.capitalize()})"
 
 
-def _spell_reason(now: Routing, *, brings: bool) -> str | None:
+def _format_reason(now: Routing, *, brings: bool) -> str | None:
     failures, standing = now.watched.failures, now.standing
     if standing is LayerStanding.HEALTHY:
         return None

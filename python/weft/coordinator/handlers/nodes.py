@@ -29,7 +29,7 @@ from weft.ledger.core.node import existing_node
 from weft.model.commands import BanMachine, DrainNode, RemoveNode, ResumeNode
 from weft.model.errors import NodeNotFound
 from weft.model.events import NodeRegistered
-from weft.model.ids import NodeId, parse_node_id, spell_node_id
+from weft.model.ids import NodeId, format_node_id, parse_node_id
 from weft.model.node import Node
 
 
@@ -48,7 +48,7 @@ class NodeHandlers:
         """POST /nodes."""
         command = node_to_command(call.body)
         await self._writer.submit(command, call.cause)
-        return NodeJoined(node_id=spell_node_id(command.node.node_id), cluster_nodes=len(self._writer.state.nodes))
+        return NodeJoined(node_id=format_node_id(command.node.node_id), cluster_nodes=len(self._writer.state.nodes))
 
     async def remove_node(self, call: Call) -> NodeRemovedBody:
         """DELETE /nodes/{node_id}."""
@@ -56,7 +56,7 @@ class NodeHandlers:
         await self._writer.submit(self._ban(node_id) if call.query.ban else RemoveNode(node_id=node_id), call.cause)
         state = self._writer.state
         banned = machine_of(state, node_id).is_banned if call.query.ban else UNSET
-        return NodeRemovedBody(node_id=spell_node_id(node_id), remaining_nodes=len(state.nodes), banned=banned)
+        return NodeRemovedBody(node_id=format_node_id(node_id), remaining_nodes=len(state.nodes), banned=banned)
 
     async def register_storage_node(self, call: Call) -> Done:
         """POST /register."""
@@ -117,12 +117,12 @@ class NodeHandlers:
         node_id = parse_node_id(call.path["node_id"])
         await self._writer.submit(ResumeNode(node_id=node_id, key=call.query.key or UNSET), call.cause)
         if node_id not in self._writer.state.nodes:
-            return NodeStanding(node_id=spell_node_id(node_id), status="gone")
+            return NodeStanding(node_id=format_node_id(node_id), status="gone")
         return self._standing(node_id)
 
     def _standing(self, node_id: NodeId) -> NodeStanding:
         node = existing_node(self._writer.state, node_id)
-        return NodeStanding(node_id=spell_node_id(node_id), status=self._beats.standing(node).value)
+        return NodeStanding(node_id=format_node_id(node_id), status=self._beats.standing(node).value)
 
     def _existing(self, node_id: NodeId) -> Node:
         """The node. Raises with the storage API's own text, also if there is no cluster."""

@@ -109,8 +109,8 @@ class ObjectHandlers:
             absent=replication.count(Need.ABSENT),
             deleting=replication.deleted_count,
             healing=len(self._repair.plan.copies),
-            stores=len(nodes.rooms),
-            free_bytes=nodes.rooms.total(),
+            stores=len(nodes.free_space),
+            free_bytes=nodes.free_space.total(),
             used_bytes=self._repair.used_bytes(),
         )
 

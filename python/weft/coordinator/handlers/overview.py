@@ -298,7 +298,7 @@ class OverviewHandlers:
             nodes_online=nodes.online,
             regions=len(state.regions),
             objects=len(state.objects) - replication.deleted_count,
-            # Also those for which no machine has room: they lack copies all the same.
+            # Also those for which no machine has space: they lack copies all the same.
             objects_short=replication.count(Need.SHORT) + replication.count(Need.ABSENT),
             lent_bytes=nodes.lent_bytes,
             held_bytes=nodes.held_bytes,

@@ -21,7 +21,7 @@ def describe_engines(
     for node_id, described in pools.items():
         for pool in described.values():
             state = _state(pool, aside.get(node_id))
-            free = pool.slots_free - taken.get((node_id, *pool.seat), Promised()).slots
+            free = pool.slots_free - taken.get((node_id, *pool.replica_key), Promised()).slots
             rows.append(
                 EngineOverview(
                     node_id=node_id or None,

@@ -259,11 +259,11 @@ class JobHandlers:
             lease_ms=None if body.lease_ms is msgspec.UNSET else body.lease_ms,
         )
         candidates = find_candidates(pools, self._roster.aside(), self._jobs.taken(pools), needs)
-        chance = int.from_bytes(self._random.draw(_RANDOM_BYTES), "big") if strategy is Strategy.RANDOM else 0
-        chosen = choose_candidate(candidates, needs, strategy, self._last, chance)
+        rng = int.from_bytes(self._random.draw(_RANDOM_BYTES), "big") if strategy is Strategy.RANDOM else 0
+        chosen = choose_candidate(candidates, needs, strategy, self._last, rng)
         self._last = chosen.key
         if chosen.node_id == LOCAL and needs.lease_ms is None:
-            return self._jobs.keep_fixed(self._mint(), *chosen.pool.seat, chosen.pool.url)
+            return self._jobs.keep_fixed(self._mint(), *chosen.pool.replica_key, chosen.pool.url)
         return self._jobs.promise(self._mint(), chosen, needs, body.session)
 
     def _mint(self) -> PlacementId:

@@ -9,7 +9,7 @@ from weft.coordinator.writer.writer import Writer
 from weft.ledger.core.range import is_offline
 from weft.model.commands import JoinRange, LeaveRange
 from weft.model.errors import InvalidField
-from weft.model.ids import parse_incarnation, parse_node_id, spell_incarnation
+from weft.model.ids import format_incarnation, parse_incarnation, parse_node_id
 from weft.model.range import RangeId, RangeKey
 
 
@@ -51,7 +51,7 @@ class RangeHandlers:
             RangeMemberInfo(
                 serial=member.serial,
                 node_id=int(member.node_id),
-                incarnation=spell_incarnation(member.incarnation),
+                incarnation=format_incarnation(member.incarnation),
                 host=member.host,
                 port=member.port,
                 is_offline=is_offline(state, member),

@@ -28,7 +28,7 @@ from weft.ledger.core.state import View
 from weft.model.commands import AddReplicas, DeleteRegion, PlanRegion, SealRegion, UnsealRegion
 from weft.model.errors import CapacityExceeded, InvalidField, LenderSilent, RegionNotReady
 from weft.model.events import RegionPlanned
-from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name, refuse_dot_segment, spell_node_id
+from weft.model.ids import NodeId, RegionName, format_node_id, parse_node_id, parse_region_name, refuse_dot_segment
 from weft.model.node import Node
 from weft.model.region import SALVAGE_TORN, ExtentHeat, Region, RegionState, locate
 from weft.model.stripes import STRIPE_BYTES
@@ -114,7 +114,7 @@ class RegionHandlers:
         return PageBody(
             gpa=hex(address),
             region=region.name,
-            owner_node=None if is_lost else spell_node_id(extent.primary.node_id),
+            owner_node=None if is_lost else format_node_id(extent.primary.node_id),
             heat=round(self._faults.heat(region).get(extent.index, ExtentHeat()).reads_per_s, 1),
             access_count=self._faults.reads(region, extent.index),
             migration_count=self._extents.copied_count(region.region_id, extent.index),

@@ -112,7 +112,7 @@ class StateHandlers:
             await rebuild_from_journal(self._journal, target, report, until=end, base=base)
         else:
             if self._mend is not None and self.layers.get(Role.PRIMARY) in layers:
-                mended = _spell_lacking(await self._mend(end))
+                mended = _format_lacking(await self._mend(end))
             direct = [without_archive(layer) for layer in layers]
             branches = await self._rebuild_own_branch(direct, target, report, living.ledger.cluster_id, end)
         marks = target.state.marks
@@ -166,11 +166,11 @@ class StateHandlers:
         return following[0].batch.parent == rebuilt.marks.log_digest
 
 
-def _spell_lacking(lacking: Lacking) -> list[str]:
+def _format_lacking(lacking: Lacking) -> list[str]:
     """What the primary lacked, as sentences; at most a few commitments are named."""
     lines = []
     if lacking.positions:
-        lines.append(f"batches at positions {spell_ranges(lacking.positions)} were missing or damaged")
+        lines.append(f"batches at positions {format_ranges(lacking.positions)} were missing or damaged")
     if lacking.blobs:
         shown = ", ".join(lacking.blobs[:_BLOBS_SHOWN_MAX])
         lines.append(f"{len(lacking.blobs)} other blobs were missing or damaged: {shown}")
@@ -179,7 +179,7 @@ def _spell_lacking(lacking: Lacking) -> list[str]:
     return lines
 
 
-def spell_ranges(numbers: Sequence[int]) -> str:
+def format_ranges(numbers: Sequence[int]) -> str:
     """Ascending numbers, with runs in short: `3, 5 to 9`."""
     runs: list[list[int]] = []
     for number in numbers:

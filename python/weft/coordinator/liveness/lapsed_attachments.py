@@ -2,7 +2,7 @@
 
 A program that was stopped for a while (Ctrl-Z, a laptop's closed lid) renews no lease, and expects its memory to be
 there when it goes on. So the end of a lease closes nothing by itself. The attachment is closed when another program
-attaches, seals or deletes the region, when a new region has no room, or when extents have to move, because moving them
+attaches, seals or deletes the region, when a new region has no space, or when extents have to move, because moving them
 would wait for the silent program.
 
 What if the program never comes back, and nothing of this happens? Its memory is released after a week.

@@ -107,7 +107,7 @@ class Roster:
 
 
 def can_store(node: Node) -> bool:
-    """Whether a node has an address and room for keys: it said so at the storage API, or it is a `weft node`.
+    """Whether a node has an address and space for keys: it said so at the storage API, or it is a `weft node`.
 
     Others are only described to the cluster or node API, are pagers, or are programs that joined to send buffers.
     """

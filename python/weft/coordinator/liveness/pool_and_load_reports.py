@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from weft.api.engine_nodes import PoolBody
 from weft.ledger.core.state import Draft
-from weft.model.engine_pool import PoolSnapshot, Seat
+from weft.model.engine_pool import PoolSnapshot, ReplicaKey
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeRemoved
 from weft.model.ids import NodeId
 from weft.model.node import Node, NodeStats
@@ -27,7 +27,7 @@ from weft.model.node import Node, NodeStats
 POOLS_PER_NODE_MAX: Final = 256
 """Pool replicas that one node may describe. A machine has a few devices and a few engines on each."""
 
-Listener = Callable[[NodeId, Collection[Seat] | None], None]
+Listener = Callable[[NodeId, Collection[ReplicaKey] | None], None]
 
 
 class LastPoolReport(NamedTuple):
@@ -41,7 +41,7 @@ class NodeObservations:
     """The latest report of every node."""
 
     def __init__(self) -> None:
-        self._pools: dict[NodeId, dict[Seat, PoolSnapshot]] = {}
+        self._pools: dict[NodeId, dict[ReplicaKey, PoolSnapshot]] = {}
         self._pool_reports: dict[NodeId, LastPoolReport] = {}
         self._stats: dict[NodeId, NodeStats] = {}
         self._posted: set[NodeId] = set()
@@ -53,7 +53,7 @@ class NodeObservations:
 
     def store_pools(self, node_id: NodeId, pools: Iterable[PoolSnapshot], report: LastPoolReport | None = None) -> None:
         """Store a report of all pools of a node. Pools beyond `POOLS_PER_NODE_MAX` are not kept."""
-        described = {pool.seat: pool for pool in pools}
+        described = {pool.replica_key: pool for pool in pools}
         self._pools[node_id] = dict(islice(described.items(), POOLS_PER_NODE_MAX))
         if report is None:
             self._pool_reports.pop(node_id, None)
@@ -61,12 +61,16 @@ class NodeObservations:
             self._pool_reports[node_id] = report
         self._notify(node_id)
 
-    def store_some_pools(self, node_id: NodeId, pools: Iterable[PoolSnapshot], named: Sequence[Seat]) -> bool:
+    def store_some_pools(self, node_id: NodeId, pools: Iterable[PoolSnapshot], named: Sequence[ReplicaKey]) -> bool:
         """Store a report that describes some pools and names all. Returns whether each named one was ever described."""
-        described = {pool.seat: pool for pool in pools}
+        described = {pool.replica_key: pool for pool in pools}
         known = self.pools_of(node_id)
         latest = {**known, **described}
-        kept = {seat: latest[seat] for seat in islice(named, POOLS_PER_NODE_MAX) if seat in latest}
+        kept = {
+            replica_key: latest[replica_key]
+            for replica_key in islice(named, POOLS_PER_NODE_MAX)
+            if replica_key in latest
+        }
         self._pools[node_id] = kept
         self._pool_reports.pop(node_id, None)
         # The other pools were not reported, so slots promised on them are not in the node's count yet.
@@ -93,12 +97,12 @@ class NodeObservations:
         if node_id not in self._posted:
             self._stats[node_id] = stats
 
-    def pools_of(self, node_id: NodeId) -> Mapping[Seat, PoolSnapshot]:
+    def pools_of(self, node_id: NodeId) -> Mapping[ReplicaKey, PoolSnapshot]:
         """A node's pools by replica; empty if it never reported any."""
         return self._pools.get(node_id) or {}
 
     @property
-    def pools(self) -> Mapping[NodeId, Mapping[Seat, PoolSnapshot]]:
+    def pools(self) -> Mapping[NodeId, Mapping[ReplicaKey, PoolSnapshot]]:
         """Every pool, by node and replica."""
         return self._pools
 
@@ -124,6 +128,6 @@ class NodeObservations:
                 for node_id in {*self._pools, *self._stats}:
                     self.forget(node_id)
 
-    def _notify(self, node_id: NodeId, seats: Collection[Seat] | None = None) -> None:
+    def _notify(self, node_id: NodeId, replica_keys: Collection[ReplicaKey] | None = None) -> None:
         for listener in self._listeners:
-            listener(node_id, seats)
+            listener(node_id, replica_keys)

@@ -34,7 +34,7 @@ from weft.ledger.availability.catalogue import Survey, survey_layers
 from weft.ledger.availability.layer import Layer
 from weft.ledger.availability.layers import MemoryLayer
 from weft.ledger.availability.log_assembly import Target, rebuild_from_layers
-from weft.ledger.availability.log_comparison import LogComparison, spell_differing
+from weft.ledger.availability.log_comparison import LogComparison, format_differing
 from weft.ledger.core.snapshot import describe
 from weft.ledger.journal import MemoryJournal, SharedJournal, open_journal
 from weft.ledger.journal.incomplete_mark import read_filling
@@ -112,7 +112,7 @@ async def recover_log(
         branches = await comparison.branches()
         raise LogForked(
             "there is no local log, and the layers have several branches of this cluster's log: "
-            f"{spell_differing(branches)}. Choose one; the others are archived: weft ledger choose "
+            f"{format_differing(branches)}. Choose one; the others are archived: weft ledger choose "
             f"{branches[0].branch_id}",
             **error.facts,
         ) from error

@@ -25,7 +25,7 @@ from weft.ledger.availability.catalogue import Looked
 from weft.ledger.availability.layer import Layer
 from weft.ledger.availability.layers import JournalLayer
 from weft.ledger.availability.log_assembly import OnProgress, Target
-from weft.ledger.availability.log_comparison import Branch, LogComparison, name_branch, spell_branch
+from weft.ledger.availability.log_comparison import Branch, LogComparison, format_branch, name_branch
 from weft.ledger.journal import Journal, MemoryJournal, SqliteJournal, open_journal
 from weft.ledger.journal.authentication import AuthenticatedJournal
 from weft.ledger.journal.snapshot_store import SnapshotFolder
@@ -52,7 +52,7 @@ class OwnBranch(msgspec.Struct, frozen=True, kw_only=True):
     at_ms: int
 
     def __str__(self) -> str:
-        return f"{spell_branch(self.branch_id, self.first, self.last, self.at_ms)} in the journal"
+        return f"{format_branch(self.branch_id, self.first, self.last, self.at_ms)} in the journal"
 
 
 class LogBranches:

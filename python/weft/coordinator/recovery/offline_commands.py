@@ -36,7 +36,7 @@ from weft.ledger.availability.layer import Layer
 from weft.ledger.availability.layers import MemoryLayer
 from weft.ledger.availability.layers_from_settings import choose_layers, open_layers
 from weft.ledger.availability.log_assembly import OnProgress, Target
-from weft.ledger.availability.log_comparison import spell_differing
+from weft.ledger.availability.log_comparison import format_differing
 from weft.ledger.journal import Journal, open_journal, open_shared_journal
 from weft.ledger.journal.acknowledged import AcknowledgedTail
 from weft.ledger.journal.authentication import AuthenticatedJournal
@@ -146,7 +146,7 @@ class OfflineLedger:
             own, others = await branches.find(looked)
         if own is not None:
             _say(str(own))
-        for line in spell_differing(others).split("; ") if own is not None or len(others) > 1 else ():
+        for line in format_differing(others).split("; ") if own is not None or len(others) > 1 else ():
             _say(line)
         if own is None and len(others) < 2:
             _say("the log has one branch")

@@ -1,8 +1,8 @@
 """Object repair: takes in the nodes' reports about their copies, and tells nodes which copies to make, check or delete.
 
-`ObjectRepair` submits what a report changes, keeps what is not in the log (free room, which nodes have listed all their
-objects), and makes a new plan when objects or nodes have changed. Each node gets its part of the plan in the answer to
-its next heartbeat, and a waiting heartbeat is answered when its node's part changes.
+`ObjectRepair` submits what a report changes, keeps what is not in the log (free space, which nodes have listed all
+their objects), and makes a new plan when objects or nodes have changed. Each node gets its part of the plan in the
+answer to its next heartbeat, and a waiting heartbeat is answered when its node's part changes.
 
 After a start, each node lists everything it holds. Until its list is complete, a node gets no copies and deletes none,
 and its copies count as the log has them. A copy that the log has and the list lacks is missing. Each list is requested
@@ -60,7 +60,7 @@ DOUBTS_PER_NODE_MAX: Final = 1_024
 """Copies that one node is asked to verify again. Further doubts are ignored."""
 
 _TERM_SPAN: Final = 2**32
-"""Generations per term. A JSON number keeps 53 bits: room for two million terms of four billion generations."""
+"""Generations per term. A JSON number keeps 53 bits: space for two million terms of four billion generations."""
 _GONE: Final = frozenset({"missing", "corrupt", "dropped"})
 _AWAY: Final = frozenset({Standing.OFFLINE, Standing.GONE})
 _UNKNOWN: Final = StoreTarget(plan=0, inventory=0)

@@ -14,7 +14,7 @@ from weft.api.coordinators import CoordinatorEngines, EnginesReply
 from weft.api.engine_nodes import body_to_pool, pool_to_body
 from weft.api.server import Call
 from weft.ledger.core.silent_nodes import NODE_SILENT_MS
-from weft.model.engine_pool import POOLS_MAX, PoolSnapshot, Seat
+from weft.model.engine_pool import POOLS_MAX, PoolSnapshot, ReplicaKey
 from weft.runtime.interfaces import Clock
 
 _CHECK_S: Final = 1.0
@@ -73,12 +73,12 @@ class SharedEngines:
         """Of several engines with the same ids, a ready one is preferred, and then this machine's."""
         known, oldest_ms = self._known(), self._clock.monotonic_ms() - NODE_SILENT_MS
         self._others = {address: report for address, report in self._others.items() if address in known}
-        merged: dict[Seat, PoolSnapshot] = {pool.seat: pool for pool in self._own}
+        merged: dict[ReplicaKey, PoolSnapshot] = {pool.replica_key: pool for pool in self._own}
         for _, (pools, at_ms) in sorted(self._others.items()):
             for reported in pools:
                 pool = reported if at_ms > oldest_ms else replace(reported, ready=False)
-                if pool.seat not in merged or (pool.ready and not merged[pool.seat].ready):
-                    merged[pool.seat] = pool
+                if pool.replica_key not in merged or (pool.ready and not merged[pool.replica_key].ready):
+                    merged[pool.replica_key] = pool
         if (listed := list(merged.values())) != self._stored or is_report:
             self._stored = listed
             self._store(listed)

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from weft.ledger.core.state import Draft
-from weft.model.engine_pool import PoolSnapshot, Seat
+from weft.model.engine_pool import PoolSnapshot, ReplicaKey
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeLost, NodeRemoved
 from weft.model.ids import NodeId
 from weft.model.url_redaction import redact
@@ -36,20 +36,24 @@ class Bindings:
     def __init__(self, clock: Clock, log: Log) -> None:
         self._clock = clock
         self._log = log
-        self._bound: dict[NodeId | None, dict[Seat, Binding]] = {}
+        self._bound: dict[NodeId | None, dict[ReplicaKey, Binding]] = {}
 
     def see(self, node_id: NodeId | None, pools: Iterable[PoolSnapshot]) -> None:
         """Update the bindings of a node, or of the coordinator's machine (`None`), from a report of all its pools."""
-        wanted = {pool.seat: pool.url for pool in pools if pool.is_open and pool.url is not None}
+        wanted = {pool.replica_key: pool.url for pool in pools if pool.is_open and pool.url is not None}
         bound = self._bound.get(node_id) or {}
-        kept = {seat: binding for seat, binding in bound.items() if wanted.get(seat) == binding.url}
-        for seat, binding in bound.items():
-            if seat not in kept:
+        kept = {
+            replica_key: binding for replica_key, binding in bound.items() if wanted.get(replica_key) == binding.url
+        }
+        for replica_key, binding in bound.items():
+            if replica_key not in kept:
                 self._log.info("adapter unbound", **_fields(node_id, binding))
-        for seat, url in wanted.items():
-            if seat not in kept:
-                kept[seat] = Binding(pool_id=seat[0], replica_id=seat[1], url=url, bound_at_ms=self._clock.now_ms())
-                self._log.info("adapter bound", **_fields(node_id, kept[seat]))
+        for replica_key, url in wanted.items():
+            if replica_key not in kept:
+                kept[replica_key] = Binding(
+                    pool_id=replica_key[0], replica_id=replica_key[1], url=url, bound_at_ms=self._clock.now_ms()
+                )
+                self._log.info("adapter bound", **_fields(node_id, kept[replica_key]))
         if kept:
             self._bound[node_id] = kept
         else:
@@ -58,7 +62,7 @@ class Bindings:
     def of(self, node_id: NodeId | None) -> list[Binding]:
         """A node's bindings, in order of pool and replica."""
         bound = self._bound.get(node_id) or {}
-        return [bound[seat] for seat in sorted(bound)]
+        return [bound[replica_key] for replica_key in sorted(bound)]
 
     @property
     def owners(self) -> Mapping[NodeId | None, object]:

@@ -8,7 +8,7 @@ Choosing and promising happen without an await in between. So if a hundred calle
 four get one.
 
 What if a node reports after a job was placed and before the job reached it? Then the slot shows as free again and may
-be promised twice. The pool refuses the second job, as it refuses any job it has no room for.
+be promised twice. The pool refuses the second job, as it refuses any job it has no space for.
 
 A job with a lease keeps its slot across reports. A report may or may not count that job, depending on whether the
 engine's launcher updates its file. So the busy slots are the larger of the two counts, not their sum.
@@ -31,7 +31,7 @@ from weft.coordinator.liveness.placement_nodes import LOST_REASONS
 from weft.coordinator.scheduling.slot_leases import SlotLeases
 from weft.ledger.core.engine_choice import Candidate, JobNeeds, Pools, Promised
 from weft.ledger.core.state import Draft
-from weft.model.engine_pool import PoolKey, Seat
+from weft.model.engine_pool import PoolKey, ReplicaKey
 from weft.model.errors import InvalidField, PlacementNotFound, PoolUnavailable, WorkerReset
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeLost, NodeRemoved
 from weft.model.ids import NodeId, PlacementId
@@ -208,10 +208,10 @@ class Jobs:
             self._ended.popitem(last=False)
         return job.node_id
 
-    def settle(self, node_id: NodeId, seats: Collection[Seat] | None = None) -> None:
+    def settle(self, node_id: NodeId, replica_keys: Collection[ReplicaKey] | None = None) -> None:
         """A node reported these replicas, or all: drop the promises on them, since its report counts the jobs now."""
         counted = self._counted_on.pop(node_id, {})
-        left = {} if seats is None else {one: key for one, key in counted.items() if key[1:] not in seats}
+        left = {} if replica_keys is None else {one: key for one, key in counted.items() if key[1:] not in replica_keys}
         if left:
             self._counted_on[node_id] = left
         for key in counted.keys() - left.keys():

@@ -1,7 +1,7 @@
 """Jobs that wait for a slot.
 
 Interactive jobs come before batch jobs, and within each kind the job that has waited longest comes first. The queue has
-room for a few jobs. When one more comes, the policy of the node API decides:
+space for a few jobs. When one more comes, the policy of the node API decides:
 
     reject     the new job is refused
     drop-lru   the job that has waited longest is refused: a batch job if there is one, and never an interactive job

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow
-from weft.ledger.core.decision_context import CHANCE_BYTES, DecisionContext
+from weft.ledger.core.decision_context import RNG_BYTES, DecisionContext
 from weft.ledger.core.dispatch import NEEDS_SILENT_NODES, apply, decide
 from weft.ledger.core.replay import close_batch
 from weft.ledger.core.state import Draft, State
@@ -97,7 +97,7 @@ class BatchDecider:
                 pending.answer(answer)
                 continue
             moment = DecisionContext(
-                now_ms=now_ms, chance=self._random.draw(CHANCE_BYTES), silent=silent, actor=pending.actor
+                now_ms=now_ms, rng=self._random.draw(RNG_BYTES), silent=silent, actor=pending.actor
             )
             try:
                 events = decide(draft, pending.command, moment)

@@ -31,7 +31,7 @@ class CommandResult(NamedTuple):
     events: tuple[Event, ...]
 
 
-def spell_cause(cause: Cause, command: Command) -> str:
+def format_cause(cause: Cause, command: Command) -> str:
     """Format the cause for the log."""
     if not cause.named:
         return cause.request_id

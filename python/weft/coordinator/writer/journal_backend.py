@@ -164,7 +164,7 @@ class JournalBackend:
             if not self._queue:
                 await self._queue.wait()
                 continue
-            if self.writer.shipping is not None and not await self.writer.shipping.has_room(self._queue.write_ms_max):
+            if self.writer.shipping is not None and not await self.writer.shipping.has_space(self._queue.write_ms_max):
                 self._refuse_unshipped()
                 continue
             await self._queue.group_commit.gather(len(self._queue))

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from weft.coordinator.writer.command_queue import CommandQueue
 from weft.coordinator.writer.deciding import Pending
-from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, spell_cause
+from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, format_cause
 from weft.ledger.core.command_fields import GENERATION_SEEN_MAX
 from weft.ledger.core.snapshot import Answered
 from weft.ledger.core.state import Draft, State
@@ -42,7 +42,7 @@ class Shipping(Protocol):
     def check(self) -> None:
         """Raise `NoLayer` if no layer takes writes now."""
 
-    async def has_room(self, within_ms: int) -> bool:
+    async def has_space(self, within_ms: int) -> bool:
         """Wait for at most `within_ms` until another batch may be committed; returns whether it may."""
 
     def offer(self, sealed: SealedBatch) -> None:
@@ -117,7 +117,7 @@ class Writer:
         ]
 
     def ship_with(self, shipping: Shipping) -> None:
-        """Ship to layers from now on: answers wait until their batch is available, and batches until there is room."""
+        """Ship to layers from now on: answers wait until their batch is available, and batches until there is space."""
         self.shipping = shipping
 
     def lease_with(self, holds: Callable[[], bool]) -> None:
@@ -147,36 +147,36 @@ class Writer:
         the request under its id is safe. `NoLayer` means that nothing has changed. `NotAvailableYet` means that the
         command was committed and still waits for a layer.
         """
-        spelled = spell_cause(cause, command)
+        formatted = format_cause(cause, command)
         if self.shipping is None:
-            return await self._submit(command, cause, spelled)
+            return await self._submit(command, cause, formatted)
         # A repeated request may have been committed already, so it must not fail with `NoLayer`.
-        if not (cause.named and self._is_repeat(spelled)):
+        if not (cause.named and self._is_repeat(formatted)):
             self.shipping.check()
-        answer = await self._submit(command, cause, spelled)
+        answer = await self._submit(command, cause, formatted)
         # A remembered answer, or one without events, depends on earlier batches, so it waits until those are available.
         await self.shipping.reached(answer.position)
         return answer
 
-    def _is_repeat(self, spelled: str) -> bool:
-        return spelled in self._in_flight or self.repeats.find(spelled) is not None
+    def _is_repeat(self, formatted: str) -> bool:
+        return formatted in self._in_flight or self.repeats.find(formatted) is not None
 
-    async def _submit(self, command: Command, cause: Cause, spelled: str) -> CommandResult:
+    async def _submit(self, command: Command, cause: Cause, formatted: str) -> CommandResult:
         if self.queue.is_closing:
             raise Unavailable("the coordinator is stopping; try again", reason="stopping")
         if not self._takes(command):
             raise self.refusal()
         if cause.named:
-            if (answer := self.repeats.find(spelled)) is not None:
+            if (answer := self.repeats.find(formatted)) is not None:
                 return answer
-            if (first := self._in_flight.get(spelled)) is not None:
+            if (first := self._in_flight.get(formatted)) is not None:
                 return await shielded(first)
         future: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
-        self.queue.put(Pending(command, spelled, cause.named, future, cause.actor))
+        self.queue.put(Pending(command, formatted, cause.named, future, cause.actor))
         if not cause.named:
             return await future
-        self._in_flight[spelled] = future
-        future.add_done_callback(lambda answered: self._on_answered(spelled, answered))
+        self._in_flight[formatted] = future
+        future.add_done_callback(lambda answered: self._on_answered(formatted, answered))
         return await shielded(future)
 
     def _on_answered(self, cause: str, answered: "asyncio.Future[CommandResult]") -> None:

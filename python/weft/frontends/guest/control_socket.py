@@ -46,10 +46,10 @@ class GuestAnswer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 class ControlSocket(Closeable):
     """Receives the requests for one guest."""
 
-    def __init__(self, name: str, patience_s: float = 0.0) -> None:
-        """Listen. Raises BadArgument if a guest of this name still runs on this machine after `patience_s`."""
+    def __init__(self, name: str, timeout_s: float = 0.0) -> None:
+        """Listen. Raises BadArgument if a guest of this name still runs on this machine after `timeout_s`."""
         self._listener = socket.socket(socket.AF_UNIX)
-        ends_at = time.monotonic() + patience_s
+        ends_at = time.monotonic() + timeout_s
         while True:
             try:
                 self._listener.bind(_PREFIX + name)

@@ -15,7 +15,7 @@ from weft.model.errors import BadArgument
 from weft.model.sizes import format_size
 
 STATE_BYTES_MAX: Final = 32 << 20
-"""Room behind a guest's memory. QEMU's state takes 0.3 MiB, and the memory of a graphics card at most 16."""
+"""Space behind a guest's memory. QEMU's state takes 0.3 MiB, and the memory of a graphics card at most 16."""
 _HEADER_BYTES: Final = 4096
 
 

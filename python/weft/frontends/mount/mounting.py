@@ -72,7 +72,7 @@ class Folder(Protocol):
         """Where a symbolic link leads."""
 
     def space(self) -> tuple[int, int]:
-        """The room in bytes, and the free part."""
+        """The space in bytes, and the free part."""
 
 
 class ClusterFolder:
@@ -148,7 +148,7 @@ class ClusterFolder:
         return folder.read_link(rest)
 
     def space(self, path: str) -> tuple[int, int]:
-        """The room in bytes, and the free part. `df` asks for the top, and means files."""
+        """The space in bytes, and the free part. `df` asks for the top, and means files."""
         folder, _ = self._find(path) if path else (next(iter(self._folders.values())), "")
         return folder.space()
 

@@ -201,7 +201,7 @@ class ObjectsFolder:
         return target
 
     def space(self) -> tuple[int, int]:
-        """The room for files in bytes, each with its copies, and the free part."""
+        """The space for files in bytes, each with its copies, and the free part."""
         with errors_as_numbers():
             stores = self._cluster.ask(self._cluster.coordinator.objects(limit=1))
         copies = max(1, min(REPLICA_COUNT, stores.stores))

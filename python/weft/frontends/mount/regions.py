@@ -228,7 +228,7 @@ class RegionsFolder:
         self._forget_list()
 
     def _end_replaced(self, name: str, size_bytes: int) -> None:
-        """Delete the region that a file replaces, if the new one will have room."""
+        """Delete the region that a file replaces, if the new one will have space."""
         with suppress(RegionNotFound):
             before = self._cluster.region(name)
             free_bytes = self._cluster.capacity().free_bytes // before.info.replicas + before.size_bytes

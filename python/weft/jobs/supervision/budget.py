@@ -45,7 +45,7 @@ def with_hysteresis(current_bytes: int, planned_bytes: int, local_bytes: int) ->
 class Overflow:
     """The limit of a job that cannot keep --local because remote memory is full.
 
-    Thrashing to stay near it is not worth its time. So each page that returns enlarges the room for the pages in use,
+    Thrashing to stay near it is not worth its time. So each page that returns enlarges the space for the pages in use,
     from an eighth of --local up to a half.
     """
 

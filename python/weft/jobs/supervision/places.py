@@ -119,7 +119,7 @@ class Places:
     def _make_largest(self, cluster: Cluster, size_bytes: int, left_bytes: int) -> RemotePlace:
         name, number = f"{self._region}/{next(self._names)}", self._next_number
         wanted_bytes, replicas = min(size_bytes, left_bytes), self._sizes.replicas
-        # The free memory is only an upper bound: replicas need room on different lenders.
+        # The free memory is only an upper bound: replicas need space on different lenders.
         while wanted_bytes >= min(size_bytes, _LAST_PLACE_BYTES_MIN):
             with suppress(CapacityExceeded):
                 return RemotePlace(

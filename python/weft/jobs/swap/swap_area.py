@@ -56,7 +56,7 @@ def end(device: Path) -> None:
             return
         if number not in (errno.ENOMEM, errno.EINTR):
             break
-        # Pages of other programs are there, and the machine has no room for them now.
+        # Pages of other programs are there, and the machine has no space for them now.
         time.sleep(_PAUSE_S)
     raise OSError(number, os.strerror(number), f"swapoff {device}")
 

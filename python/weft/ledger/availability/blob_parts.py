@@ -31,9 +31,9 @@ CELESTIA_BLOB_BYTES_MIN: Final = 64 * KIB
 
 _PIECE_BYTES: Final = 128
 """Upper bound for a part's digest, numbers and names."""
-_ROOM_BYTES_MIN: Final = 512
+_SPACE_BYTES_MIN: Final = 512
 """The smallest useful content of a part."""
-PARTED_BYTES_MIN: Final = OVERHEAD_BYTES + _PIECE_BYTES + _ROOM_BYTES_MIN
+PARTED_BYTES_MIN: Final = OVERHEAD_BYTES + _PIECE_BYTES + _SPACE_BYTES_MIN
 """The smallest blob limit with which a batch can be split into parts."""
 
 
@@ -42,8 +42,8 @@ def wrap_batch(key: SigningKey, sealed: SealedBatch, blob_bytes_max: int) -> lis
     batch, body = sealed.batch, sealed.body
     if len(body) + OVERHEAD_BYTES <= blob_bytes_max or blob_bytes_max < PARTED_BYTES_MIN:
         return [wrap(key, batch.cluster_id, Kind.BATCH, batch.position, body)]
-    room = min(BATCH_PART_BYTES, blob_bytes_max - OVERHEAD_BYTES - _PIECE_BYTES)
-    return wrap_pieces(key, batch.cluster_id, Kind.PART, batch.position, body, sealed.digest, room)
+    space = min(BATCH_PART_BYTES, blob_bytes_max - OVERHEAD_BYTES - _PIECE_BYTES)
+    return wrap_pieces(key, batch.cluster_id, Kind.PART, batch.position, body, sealed.digest, space)
 
 
 def all_splits(key: SigningKey, sealed: SealedBatch, blob_bytes_max: int) -> Iterator[list[bytes]]:

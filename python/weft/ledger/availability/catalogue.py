@@ -114,7 +114,7 @@ class FoundLog(msgspec.Struct, kw_only=True):
     written_at_ms: int = 0
 
     def __str__(self) -> str:
-        written = f", last written {spell_time(self.written_at_ms)}" if self.written_at_ms else ""
+        written = f", last written {format_time(self.written_at_ms)}" if self.written_at_ms else ""
         return f"cluster {self.cluster_id.hex()}: up to position {self.last}, {self.blobs} blobs{written}"
 
 
@@ -142,5 +142,5 @@ async def survey_layers(layers: Sequence[Layer], publisher: PublicKey, looked: L
     return Survey(sorted(found.values(), key=lambda log: -log.last), catalogue.foreign_count, catalogue.foreign_keys)
 
 
-def spell_time(at_ms: int) -> str:
+def format_time(at_ms: int) -> str:
     return f"{datetime.fromtimestamp(at_ms / 1_000, UTC):%Y-%m-%d %H:%M:%S} UTC"

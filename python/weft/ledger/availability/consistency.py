@@ -13,7 +13,7 @@ from weft.ledger.availability.layer import Commitment, Layer, read_blob, without
 from weft.ledger.availability.layers.concurrent_fetches import end_all
 from weft.ledger.availability.layers.quorum import QuorumLayer
 from weft.ledger.availability.layers.validator_copies import CopyCheck
-from weft.ledger.availability.watched_layer import spell_failure
+from weft.ledger.availability.watched_layer import format_failure
 from weft.model.availability import PendingBlob, Role
 from weft.model.errors import BlobPruned, LayerFailed
 
@@ -84,7 +84,7 @@ async def _find(
                     blob = await read_blob(layers[role], commitment)
                 mended += [] if copies is None else await copies.mend(commitment, blob)
             except LayerFailed as error:
-                troubles.append(f"{commitment}: {role.value} returned {spell_failure(error)}")
+                troubles.append(f"{commitment}: {role.value} returned {format_failure(error)}")
         if not troubles:
             return mended
         first = first or troubles

@@ -128,7 +128,7 @@ class Cursors:
         # Listed batches that the journal no longer has stay on the list, and are copied like posted blobs.
         statements.append(("DELETE FROM pending WHERE position >= ?", (oldest,)))
         statements.append(("UPDATE pending SET position = NULL WHERE position IS NOT NULL", ()))
-        await self._notes.put(places | self._spell(), *statements)
+        await self._notes.put(places | self._format(), *statements)
         self.synced = self.primary
         return Role.PRIMARY in replaced
 
@@ -151,7 +151,7 @@ class Cursors:
         """Store the cursors. A failure is only logged, because older cursors are true as well."""
         synced, primary = synced or self._unsynced_count >= SYNCED_BATCHES, self.primary
         try:
-            await self._notes.put(self._spell(), synced=synced)
+            await self._notes.put(self._format(), synced=synced)
         except PendingFailed as error:
             log.warning("the cursors of the layers could not be stored", reason=error.message)
             return
@@ -164,7 +164,7 @@ class Cursors:
         removed = [("DELETE FROM notes WHERE name = ?", (name,)) for name in cleared]
         await self._notes.put(cleared, *removed, ("DELETE FROM pending WHERE position IS NOT NULL", ()))
 
-    def _spell(self) -> dict[str, str]:
+    def _format(self) -> dict[str, str]:
         return {
             _PRIMARY: f"{self.cluster} {self.primary}",
             _ACKNOWLEDGED: f"{self.cluster} {max(self.acknowledged, self.available)}",

@@ -21,7 +21,7 @@ from weft.ledger.availability.layer import commit_to, puts_at_once, read_blob
 from weft.ledger.availability.layers.concurrent_fetches import gather_all
 from weft.ledger.availability.shipping import Shipping
 from weft.ledger.availability.state import SHIPPED_AHEAD_BATCHES_MAX, AvailabilityState, Routing
-from weft.ledger.availability.watched_layer import PUT_AGAIN_MS, WatchedLayer, spell_failure
+from weft.ledger.availability.watched_layer import PUT_AGAIN_MS, WatchedLayer, format_failure
 from weft.model.availability import ReconcilePolicy, Role
 from weft.model.batch import SealedBatch
 from weft.model.errors import JournalFailed, LayerFailed
@@ -147,7 +147,7 @@ class Follower:
             self._log.warning("a batch could not be shipped", code=error.code, reason=error.message)
         if not self._is_wanted(now):
             return
-        self.failure_count, self.last_error = self.failure_count + 1, spell_failure(error)
+        self.failure_count, self.last_error = self.failure_count + 1, format_failure(error)
         self._shipping.last_error = self.last_error
         pause_ms = PUT_AGAIN_MS
         if not self._is_primary or now.lag:

@@ -40,11 +40,11 @@ class Monitor:
         self._log = log
         self._early_checks = {role: asyncio.Event() for role in layers}
 
-    async def check(self, role: Role, patience_ms: int | None = None) -> None:
+    async def check(self, role: Role, timeout_ms: int | None = None) -> None:
         """Check one layer now. Logs why it is down once, and again when the reason changes."""
         layer, trouble, health = self._layers[role], "", LayerHealth.UNAVAILABLE
         try:
-            async with asyncio.timeout((patience_ms or self.patience_ms(role)) / 1_000):
+            async with asyncio.timeout((timeout_ms or self.timeout_ms(role)) / 1_000):
                 health = await layer.probe()
         except TimeoutError:
             trouble = "its health check timed out"
@@ -65,7 +65,7 @@ class Monitor:
         """Check a layer before its next turn, after a failed request there."""
         self._early_checks[role].set()
 
-    def patience_ms(self, role: Role) -> int:
+    def timeout_ms(self, role: Role) -> int:
         """How long the next check of a layer may take."""
         failures = self._thresholds.failures
         quick_ms = min(PROBE_MS_MAX, (self._interval_ms * (failures - 1) + _SLACK_MS) // failures)

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from weft.ledger.availability.branches import Arrivals
-from weft.ledger.availability.catalogue import Blobs, Catalogue, Entry, Looked, spell_time
+from weft.ledger.availability.catalogue import Blobs, Catalogue, Entry, Looked, format_time
 from weft.ledger.availability.layer import START, Commitment, Cursor, Kept, Layer, ordered
 from weft.ledger.availability.notes import Notes
 from weft.ledger.core.snapshot import Snapshot
@@ -91,7 +91,7 @@ class Branch(msgspec.Struct, frozen=True, kw_only=True):
 
     def __str__(self) -> str:
         names = ", ".join(dict.fromkeys(layer.name for held in self.batches for layer, _ in held.blobs))
-        return f"{spell_branch(self.branch_id, self.first, self.last, self.batches[-1].at_ms)} in {names}"
+        return f"{format_branch(self.branch_id, self.first, self.last, self.batches[-1].at_ms)} in {names}"
 
 
 def name_branch(last_digest: Digest) -> str:
@@ -99,9 +99,9 @@ def name_branch(last_digest: Digest) -> str:
     return last_digest.hex()[:_ID_DIGITS]
 
 
-def spell_branch(branch_id: str, first: Position, last: Position, at_ms: int) -> str:
+def format_branch(branch_id: str, first: Position, last: Position, at_ms: int) -> str:
     """Describe a branch for people."""
-    return f"branch {branch_id} with positions {first} to {last}, last written {spell_time(at_ms)},"
+    return f"branch {branch_id} with positions {first} to {last}, last written {format_time(at_ms)},"
 
 
 def later_branch(one: Branch, other: Branch) -> Branch | None:
@@ -122,7 +122,7 @@ def later_branch(one: Branch, other: Branch) -> Branch | None:
     return one if mine.term > theirs.term else other
 
 
-def spell_differing(branches: Sequence[Branch]) -> str:
+def format_differing(branches: Sequence[Branch]) -> str:
     """Describe branches, each without the batches that all of them begin with."""
     held_by = [{held.digest for held in branch.batches} for branch in branches]
     common = set.intersection(*held_by) if len(branches) > 1 else set()

@@ -17,7 +17,7 @@ from weft.ledger.availability.layer import Commitment, Receipt, read_blob
 from weft.ledger.availability.notes import Notes, Statement
 from weft.ledger.availability.shipping import AVAILABLE_MS_MAX
 from weft.ledger.availability.state import AvailabilityState, Routing
-from weft.ledger.availability.watched_layer import PUT_AGAIN_MS, WatchedLayer, spell_failure
+from weft.ledger.availability.watched_layer import PUT_AGAIN_MS, WatchedLayer, format_failure
 from weft.model.availability import FALLBACKS, PendingBlob, ReconcilePolicy, Role
 from weft.model.errors import BlobMissing, LayerFailed, LayerRefused, LayerUnknown, NoLayer, PendingFailed
 from weft.runtime.interfaces import Clock
@@ -187,7 +187,7 @@ class PostedBlobs:
             await read_blob(primary, commitment)
         except LayerFailed as error:
             report.failed += 1
-            report.errors[:] = [*report.errors, f"{commitment}: {spell_failure(error)}"][:_ERRORS_MAX]
+            report.errors[:] = [*report.errors, f"{commitment}: {format_failure(error)}"][:_ERRORS_MAX]
             # If the primary itself is down, every blob fails, and none may become stuck for it.
             await self._monitor.check(Role.PRIMARY)
             if not _works(self._state.now):
@@ -196,7 +196,7 @@ class PostedBlobs:
             self._copied.add(1, "stuck" if is_stuck else "failed")
             if is_stuck:
                 self._log.error("a pending blob is stuck", commitment=commitment, reason=error.message)
-            return [(_FAIL, (spell_failure(error), is_stuck, blob.sequence))]
+            return [(_FAIL, (format_failure(error), is_stuck, blob.sequence))]
         report.reconciled += 1
         self._copied.add(1, "reconciled")
         return [(statement, (blob.sequence,)) for statement in _SETTLE]

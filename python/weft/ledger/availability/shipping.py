@@ -95,7 +95,7 @@ class Shipping:
         if self._waits and self._state.now.active is None:
             raise NoLayer("no data availability layer can accept a write now, and nothing was done; try again")
 
-    async def has_room(self, within_ms: int) -> bool:
+    async def has_space(self, within_ms: int) -> bool:
         """Wait until another batch may be committed, at most this long."""
         if self._waits:
             await self._state.until(

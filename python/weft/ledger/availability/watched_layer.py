@@ -101,7 +101,7 @@ class WatchedLayer(WrappedLayer):
         return await self._layer.probe()
 
 
-def spell_failure(error: WeftError) -> str:
+def format_failure(error: WeftError) -> str:
     """A failure as text for people."""
     return f"{error.code}: {error.message}"
 

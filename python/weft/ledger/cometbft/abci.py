@@ -51,7 +51,7 @@ class AbciService:
         try:
             while (message := await _read_message(reader)) is not None:
                 method, body = _split_request(message)
-                # A proposal has room for ten million empty transactions, which come before its other fields.
+                # A proposal has space for ten million empty transactions, which come before its other fields.
                 request = decode(body, BLOCK_TRANSACTIONS_MAX + 1 if method == _Method.PROCESS_PROPOSAL else None)
                 response = encode([(method + 1, encode(await self._answer(method, request)))])
                 responses += _varint(len(response)), response

@@ -62,7 +62,7 @@ def _term_time_ms(view: View, command: OpenTerm, context: DecisionContext) -> in
         return context.now_ms
     # A region that seems to be newer than the term would continue its own count, which a restored log repeats.
     highest_ms = max([highest_ms, *(region.created_at_ms for region in view.regions.values())])
-    return highest_ms + _TERM_GAP_MS + int.from_bytes(context.chance[:4]) % _TERM_GAP_MS
+    return highest_ms + _TERM_GAP_MS + int.from_bytes(context.rng[:4]) % _TERM_GAP_MS
 
 
 def decide_found(view: View, command: FoundCluster, context: DecisionContext) -> tuple[Event, ...]:

@@ -31,7 +31,7 @@ from weft.model.region import REGION_REPLICAS_MAX
 from weft.model.stripes import REGION_LENDERS_MAX
 
 GENERATION_SEEN_MAX: Final = 2**53 - 2**48
-"""A higher generation in a node's report is ignored: it would leave no room in the 53 bits of a JSON number."""
+"""A higher generation in a node's report is ignored: it would leave no space in the 53 bits of a JSON number."""
 
 
 def _number(low: int, high: int = COUNT_MAX) -> Any:

@@ -9,7 +9,7 @@ are sorted by (node, pool, replica), so the order of registration does not matte
     random         by a random number that the caller passes
 
 A refusal gives the most specific reason: the requested node is not available, or no node has the model, or no suitable
-pool has room.
+pool has space.
 """
 
 from collections import Counter
@@ -19,11 +19,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from weft.model.engine_pool import PoolKey, PoolSnapshot, Seat
+from weft.model.engine_pool import PoolKey, PoolSnapshot, ReplicaKey
 from weft.model.errors import ModelNotAvailable, NodeUnavailable, PoolUnavailable
 from weft.model.ids import NodeId
 
-Pools = Mapping[NodeId, Mapping[Seat, PoolSnapshot]]
+Pools = Mapping[NodeId, Mapping[ReplicaKey, PoolSnapshot]]
 
 _NAMED_MAX = 5
 """The nodes that a refusal names; for the rest it gives the number."""
@@ -57,7 +57,7 @@ class Promised(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """A pool replica that can run the job, with its remaining room."""
+    """A pool replica that can run the job, with its remaining space."""
 
     node_id: NodeId
     pool: PoolSnapshot
@@ -67,7 +67,7 @@ class Candidate(NamedTuple):
     @property
     def key(self) -> PoolKey:
         """The node, pool and replica ids."""
-        return self.node_id, *self.pool.seat
+        return self.node_id, *self.pool.replica_key
 
 
 def find_candidates(
@@ -87,7 +87,7 @@ def find_candidates(
     found: list[Candidate] = []
     refused: Counter[str] = Counter()
     for node_id, pool in alive:
-        taken = promised.get((node_id, *pool.seat), Promised())
+        taken = promised.get((node_id, *pool.replica_key), Promised())
         why = _refusal(pool, taken, needs)
         if why is not None:
             refused[why] += 1
@@ -102,9 +102,9 @@ def find_candidates(
 
 
 def choose_candidate(
-    candidates: list[Candidate], needs: JobNeeds, strategy: Strategy, last: PoolKey | None, chance: int
+    candidates: list[Candidate], needs: JobNeeds, strategy: Strategy, last: PoolKey | None, rng: int
 ) -> Candidate:
-    """The candidate that gets the job. `last` is the one chosen before, `chance` a random number."""
+    """The candidate that gets the job. `last` is the one chosen before, `rng` a random number."""
     if needs.preferred is not None:
         candidates = [one for one in candidates if one.node_id == needs.preferred] or candidates
     if needs.avoided is not None:
@@ -112,7 +112,7 @@ def choose_candidate(
     if strategy is Strategy.LEAST_LOADED:
         return min(candidates, key=_load)
     if strategy is Strategy.RANDOM:
-        return candidates[chance % len(candidates)]
+        return candidates[rng % len(candidates)]
     if last is None:
         return candidates[0]
     return next((one for one in candidates if one.key > last), candidates[0])

@@ -2,9 +2,9 @@
 
 An extent moves for one of four reasons:
 
-    beside      it is on the machine that it is to relieve, and another one has room
-    far         programs read it often, and a node at less than half of the distance has room
-    overfull    its node has lent out nearly everything, while another has much room
+    beside      it is on the machine that it is to relieve, and another one has space
+    far         programs read it often, and a node at less than half of the distance has space
+    overfull    its node has lent out nearly everything, while another has much space
     uneven      its node has lent out much more than another, as after a restart of one node after the other
 
 It never moves to a machine that it is to relieve. After a move the reason is gone: the next node is the nearer or the
@@ -110,7 +110,7 @@ def move_nearer(
 def move_away(
     view: View, region: Region, relieved: Set[NodeId], silent: frozenset[NodeId], staying: Staying = frozenset()
 ) -> Move | None:
-    """The move of an extent that is on one of the nodes in `relieved`, or None if no other node has room for one."""
+    """The move of an extent that is on one of the nodes in `relieved`, or None if no other node has space for one."""
     for extent in region.layout.extents():
         sources = [node for replica in extent.replicas if (node := view.nodes.get(replica.node_id)) is not None]
         source = next((node for node in sources if node.node_id in relieved), None)

@@ -80,8 +80,8 @@ class _Takers:
         self._excess: dict[NodeId, set[tuple[RegionId, int]]] = {}
 
     @cached_property
-    def by_room(self) -> list[Node]:
-        """Those with the most room first. They are looked for once, and only if an extent needs one."""
+    def by_space(self) -> list[Node]:
+        """Those with the most space first. They are looked for once, and only if an extent needs one."""
         able = [node for node in self._view.nodes.values() if can_lend(node, self._silent) and not node.drained]
         return sorted(able, key=lambda node: (-node.free_bytes, node.node_id))
 
@@ -94,7 +94,7 @@ class _Takers:
         return (region.region_id, extent.index) in self._excess[replica.node_id]
 
     def _choose_excess(self, node_id: NodeId, excess_bytes: int) -> set[tuple[RegionId, int]]:
-        """The extents that are moving already, then the fewest others that have room elsewhere."""
+        """The extents that are moving already, then the fewest others that have space elsewhere."""
         chosen, movable = set(), []
         for held in target_extents(self._view, node_id):
             region, extent = held.region, held.extent
@@ -324,7 +324,7 @@ def _taker(
     busy: Mapping[NodeId, int] = _NOT_BUSY,
     seen: Seen | None = None,
 ) -> Node | None:
-    """The node for another replica: not the one that just failed, in a zone of its own, and with the most room."""
+    """The node for another replica: not the one that just failed, in a zone of its own, and with the most space."""
     holders = [view.nodes.get(replica.node_id) for replica in extent.replicas]
     zones = {node.zone for node in holders if node is not None and not node.drained}
     taken = {replica.node_id for replica in extent.replicas} | {
@@ -337,7 +337,7 @@ def _taker(
     barred = _barred_machines(view, region, staying)
     able = [
         node
-        for node in takewhile(lambda node: node.free_bytes >= extent.size_bytes, takers.by_room)
+        for node in takewhile(lambda node: node.free_bytes >= extent.size_bytes, takers.by_space)
         if node.node_id not in taken
         and machine_of(view, node) not in barred
         and busy.get(node.node_id, 0) < EXTENT_COPIES_PER_NODE_MAX

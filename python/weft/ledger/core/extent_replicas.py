@@ -90,7 +90,7 @@ def decide_drop_replica(view: View, command: DropReplica, context: DecisionConte
 
 
 def decide_add_replicas(view: View, command: AddReplicas, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
-    """Raise the number of replicas. Refuses it if the lenders have no room for them."""
+    """Raise the number of replicas. Refuses it if the lenders have no space for them."""
     region = usable_region(view, command.name)
     if command.replicas <= region.replicas_wanted:
         return ()

@@ -7,7 +7,7 @@ from weft.ledger.core.array_generations import takes_writers
 from weft.ledger.core.holdings import AssignedExtent
 from weft.ledger.core.state import View
 from weft.model.followers import Follower, Followers
-from weft.model.ids import NodeId, spell_incarnation
+from weft.model.ids import NodeId, format_incarnation
 from weft.model.region import Region, RegionState, Replica
 
 
@@ -34,7 +34,7 @@ def has_followers(region: Region) -> bool:
 
 
 def _follower(view: View, replica: Replica) -> Follower:
-    endpoint, incarnation = view.endpoints.get(replica.node_id), spell_incarnation(replica.incarnation)
+    endpoint, incarnation = view.endpoints.get(replica.node_id), format_incarnation(replica.incarnation)
     if endpoint is None or endpoint.tcp is None:
         return Follower(node_id=replica.node_id, incarnation=incarnation)
     return Follower(node_id=replica.node_id, incarnation=incarnation, host=endpoint.tcp.address, port=endpoint.tcp.port)

@@ -101,15 +101,15 @@ class Ring:
     def of(cls, members: Iterable[RingNode]) -> "Ring":
         """The ring of these members, in any order."""
         held = sorted(members)
-        seats = [point << _PLACE_BITS | place for place, member in enumerate(held) for point in member_points(member)]
-        return cls._seated(held, seats)
+        entries = [point << _PLACE_BITS | place for place, member in enumerate(held) for point in member_points(member)]
+        return cls._of_entries(held, entries)
 
     @classmethod
-    def _seated(cls, members: Sequence[RingNode | None], seats: list[int]) -> "Ring":
+    def _of_entries(cls, members: Sequence[RingNode | None], entries: list[int]) -> "Ring":
         """The ring from points and owners, each packed into one number: that sorts in half the time of a tuple."""
-        seats.sort()
-        points = array("Q", [seat >> _PLACE_BITS for seat in seats])
-        return cls(members, points, array("I", [seat & _PLACE_MASK for seat in seats]))
+        entries.sort()
+        points = array("Q", [entry >> _PLACE_BITS for entry in entries])
+        return cls(members, points, array("I", [entry & _PLACE_MASK for entry in entries]))
 
     def __len__(self) -> int:
         return len(self._places)
@@ -141,7 +141,7 @@ class Ring:
         points, owners = array("Q"), array("I")
         done = 0
         for point in member_points(member):
-            until = self._seat(point, member.node_id, done)
+            until = self._position(point, member.node_id, done)
             points.extend(self._points[done:until])
             owners.extend(self._owners[done:until])
             points.append(point)
@@ -157,14 +157,14 @@ class Ring:
         gone = {place for node_id in members if (place := self._places.get(node_id)) is not None}
         kept = [None if place in gone else member for place, member in enumerate(self._members)]
         joining = sorted(member for member in members.values() if member is not None)
-        seats = [
+        entries = [
             point << _PLACE_BITS | owner
             for point, owner in zip(self._points, self._owners, strict=True)
             if owner not in gone
         ]
         for place, member in enumerate(joining, start=len(kept)):
-            seats += [point << _PLACE_BITS | place for point in member_points(member)]
-        return Ring._seated([*kept, *joining], seats)
+            entries += [point << _PLACE_BITS | place for point in member_points(member)]
+        return Ring._of_entries([*kept, *joining], entries)
 
     def without(self, node_id: NodeId) -> "Ring":
         """The ring without this member; the same ring if it was not a member."""
@@ -203,7 +203,7 @@ class Ring:
         owners.extend(self._owners[done:])
         return points, owners
 
-    def _seat(self, point: int, node_id: NodeId, start: int) -> int:
+    def _position(self, point: int, node_id: NodeId, start: int) -> int:
         """The index at which to insert a point. Equal points are sorted by node id."""
         at = bisect_left(self._points, point, start)
         while at < len(self._points) and self._points[at] == point:

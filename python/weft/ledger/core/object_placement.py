@@ -19,12 +19,12 @@ def targets(
     ring: Ring | FilteredRing,
     without: Iterable[NodeId] = (),
 ) -> list[NodeId]:
-    """The nodes that should store a new object: the ring's choice among nodes that hold it or have room for it.
+    """The nodes that should store a new object: the ring's choice among nodes that hold it or have space for it.
 
     `ring` is the whole ring, or the result of `takers`, which saves work if there are many objects.
     """
     choice = takers(nodes, ring) if isinstance(ring, Ring) else ring
-    full = set(Stores.of(nodes).rooms.smaller_than(found.size_bytes)).difference(found.replicas)
+    full = set(Stores.of(nodes).free_space.smaller_than(found.size_bytes)).difference(found.replicas)
     return choice.place(found.object_hash, found.replicas_wanted, full.union(without))
 
 

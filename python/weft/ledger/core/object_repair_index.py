@@ -7,7 +7,7 @@
     awaited    deleted, and only nodes that left the cluster may have a copy
 
 An object with exactly the wanted copies is in none of these. All other objects are in groups. The objects of a group
-have the same holders, and want the same number of copies. If no other node has room, or no holder can be copied from,
+have the same holders, and want the same number of copies. If no other node has space, or no holder can be copied from,
 none of them can be repaired, and a plan skips the group. So in a cluster of one node with two hundred thousand objects
 that want three copies, a plan looks at one group instead of at every object.
 
@@ -150,16 +150,16 @@ class Replication:
         return self._counts[Need.DELETING] + self._counts[Need.AWAITED]
 
     def under_replicated_count(self) -> int:
-        """The number of short objects for which some node has room."""
-        rooms, short_count = self._nodes.rooms, self._counts[Need.SHORT]
-        if rooms.at_rank(self._short_holders_max) >= self._short_bytes_max:
-            # Even if all nodes with more room hold the object, another one has room for the largest.
+        """The number of short objects for which some node has space."""
+        free_space, short_count = self._nodes.free_space, self._counts[Need.SHORT]
+        if free_space.at_rank(self._short_holders_max) >= self._short_bytes_max:
+            # Even if all nodes with more space hold the object, another one has space for the largest.
             return short_count
         return sum(
             len(group.sizes)
-            if group.size_bytes_max <= room_bytes
-            else sum(map(room_bytes.__ge__, group.sizes.values()))
-            for group, room_bytes in self._repairable()
+            if group.size_bytes_max <= space_bytes
+            else sum(map(space_bytes.__ge__, group.sizes.values()))
+            for group, space_bytes in self._repairable()
         )
 
     def page(self, after: str, count_max: int) -> list[StoredObject]:
@@ -194,13 +194,13 @@ class Replication:
                     yield self._rows[object_hash]
 
     def _copyable(self, group: _Group, repair: Repair) -> Iterator[StoredObject]:
-        """Yield the objects of a group while a holder can be read and some node has room."""
+        """Yield the objects of a group while a holder can be read and some node has space."""
         holders = group.key.holders
         for object_hash, size_bytes in group.sizes.items():
-            room_bytes = repair.room_beside(holders)
-            if room_bytes < group.size_bytes_min or repair.is_exhausted or not repair.can_read(holders):
+            space_bytes = repair.space_beside(holders)
+            if space_bytes < group.size_bytes_min or repair.is_exhausted or not repair.can_read(holders):
                 return
-            if size_bytes <= room_bytes:
+            if size_bytes <= space_bytes:
                 yield self._rows[object_hash]
 
     def _is_certain(self, key: _Key) -> bool:
@@ -214,25 +214,25 @@ class Replication:
             yield from by_count[living_count].values()
 
     def _repairable(self) -> Iterator[tuple[_Group, int]]:
-        """Yield the groups of short objects for which some node has room, with the most room on any such node."""
-        rooms = self._nodes.rooms
-        if rooms.largest() >= 0:
+        """Yield the groups of short objects for which some node has space, with the most space on any such node."""
+        free_space = self._nodes.free_space
+        if free_space.largest() >= 0:
             for group in self._by_urgency(Need.SHORT):
-                room_bytes = rooms.largest(but=group.key.holders)
-                if room_bytes >= group.size_bytes_min:
-                    yield group, room_bytes
+                space_bytes = free_space.largest(but=group.key.holders)
+                if space_bytes >= group.size_bytes_min:
+                    yield group, space_bytes
 
     def _under_replicated_after(self, after: str, count_max: int) -> Iterator[ObjectHash]:
         """The under-replicated objects after a hash, in order. Few are collected and sorted, many are walked."""
-        rooms = self._nodes.rooms
+        free_space = self._nodes.free_space
         if self.under_replicated_count() > _FEW_PAGES * count_max:
             short = (self._rows[object_hash] for object_hash in self._short.after(after))
-            return (one.object_hash for one in short if rooms.largest(but=one.replicas) >= one.size_bytes)
+            return (one.object_hash for one in short if free_space.largest(but=one.replicas) >= one.size_bytes)
         found = (
             object_hash
-            for group, room_bytes in self._repairable()
+            for group, space_bytes in self._repairable()
             for object_hash, size_bytes in group.sizes.items()
-            if size_bytes <= room_bytes and object_hash > after
+            if size_bytes <= space_bytes and object_hash > after
         )
         return iter(sorted(found))
 

@@ -2,7 +2,7 @@
 
     counted     copies on nodes that are neither offline nor draining
     wanted      the number of copies that the object was registered with
-    able        counted copies, and nodes that could take one: heard lately, with a complete list and enough room
+    able        counted copies, and nodes that could take one: heard lately, with a complete list and enough space
 
 An object is under-replicated if counted < min(wanted, able). An object without a readable copy is absent: it is listed,
 and never planned for, because there is nothing to copy from. If an object has more confirmed copies than wanted, the
@@ -35,7 +35,7 @@ assert COPIES_PER_NODE_MAX <= COPIES_PLANNED_MAX, "a plan has room for the copie
 READS_PER_NODE_MAX: Final = 32
 """Copies planned ahead that read from one node. Its staging slots limit how many run at once."""
 DROPS_PER_NODE_MAX: Final = 64
-"""Deletions planned ahead for one node. A deletion frees room at once, and a long list would only delay the next
+"""Deletions planned ahead for one node. A deletion frees space at once, and a long list would only delay the next
 plan."""
 
 POSTPONED_MIN: Final = 64
@@ -99,7 +99,7 @@ def health(found: StoredObject, nodes: Mapping[NodeId, StoreNode]) -> Health:
     there = len(counted(found, nodes))
     if there >= found.replicas_wanted:
         return Health.HEALTHY
-    could = Stores.of(nodes).rooms.largest(but=found.replicas) >= found.size_bytes
+    could = Stores.of(nodes).free_space.largest(but=found.replicas) >= found.size_bytes
     return Health.UNDER_REPLICATED if could else Health.HEALTHY
 
 
@@ -138,7 +138,7 @@ def plan(
 
 
 class Repair:
-    """A plan in progress, with the remaining budget and each node's remaining room.
+    """A plan in progress, with the remaining budget and each node's remaining space.
 
     No step looks at all nodes for each object, because a plan for a thousand nodes has thousands of copies.
     """
@@ -150,14 +150,14 @@ class Repair:
         self._ring = ring
         self._budget = budget
         self._takers: FilteredRing | None = None
-        self._rooms = nodes.rooms.copy()
+        self._free_space = nodes.free_space.copy()
         self._promised_bytes: dict[NodeId, int] = {}
         self._copied: dict[NodeId, int] = {}
         self._read: dict[NodeId, int] = {}
         self._dropped: dict[NodeId, int] = {}
         self._rings: dict[tuple[RingNode, ...], Ring] = {}
         self._postponed = 0
-        self._nodes_left = len(nodes.rooms)
+        self._nodes_left = len(nodes.free_space)
 
     def plan(self, generation: Generation) -> RepairPlan:
         """The finished plan."""
@@ -180,9 +180,9 @@ class Repair:
         """Whether one of these nodes has budget left for deletions."""
         return any(self._drops_left(node_id) > 0 for node_id in holders)
 
-    def room_beside(self, holders: Collection[NodeId]) -> int:
-        """The most room left on any node except these; -1 if there is no other."""
-        return self._rooms.largest(but=holders)
+    def space_beside(self, holders: Collection[NodeId]) -> int:
+        """The most space left on any node except these; -1 if there is no other."""
+        return self._free_space.largest(but=holders)
 
     def consider(self, found: StoredObject) -> None:
         """Plan for one object."""
@@ -242,11 +242,11 @@ class Repair:
         Each existing copy takes up at most one zone, so the ring's first `wanted + holders` nodes are enough to choose
         from.
         """
-        if self._rooms.largest(but=found.replicas) < found.size_bytes:
+        if self._free_space.largest(but=found.replicas) < found.size_bytes:
             return []
         if self._takers is None:
             self._takers = takers(self._nodes, self._ring)
-        barred = (*found.replicas, *self._rooms.smaller_than(found.size_bytes))
+        barred = (*found.replicas, *self._free_space.smaller_than(found.size_bytes))
         listed = self._takers.place(found.object_hash, found.replicas_wanted + len(there), barred)
         zones = {self._nodes[node_id].zone for node_id in there}
         fresh, rest = [], []
@@ -288,8 +288,8 @@ class Repair:
         promised_bytes = self._promised_bytes.get(target, 0)
         free_bytes = self._nodes[target].free_bytes - promised_bytes
         self._promised_bytes[target] = promised_bytes + size_bytes
-        self._rooms.remove(target, free_bytes)
-        self._rooms.add(target, free_bytes - size_bytes)
+        self._free_space.remove(target, free_bytes)
+        self._free_space.add(target, free_bytes - size_bytes)
         self._copied[target] = self._copied.get(target, 0) + 1
         if not self._copies_left(target):
             self._nodes_left -= 1

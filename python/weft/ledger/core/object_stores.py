@@ -1,7 +1,7 @@
-"""The nodes' object stores as planning sees them, with an index by free room.
+"""The nodes' object stores as planning sees them, with an index by free space.
 
-For every object with too few copies, planning asks whether another node has room for it. The index answers that from
-the node with the most room that has no copy, without a scan over all nodes.
+For every object with too few copies, planning asks whether another node has space for it. The index answers that from
+the node with the most space that has no copy, without a scan over all nodes.
 """
 
 from bisect import bisect_left, insort
@@ -27,49 +27,51 @@ class StoreNode(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     gives: bool = False
 
 
-class Rooms:
-    """The nodes that take copies, sorted by free room."""
+class FreeSpace:
+    """The nodes that take copies, sorted by free space."""
 
-    def __init__(self, rooms: list[tuple[int, NodeId]]) -> None:
-        self._rooms = rooms
+    def __init__(self, free_space: list[tuple[int, NodeId]]) -> None:
+        self._free_space = free_space
 
     def __len__(self) -> int:
-        return len(self._rooms)
+        return len(self._free_space)
 
-    def copy(self) -> "Rooms":
+    def copy(self) -> "FreeSpace":
         """A copy that can be changed independently."""
-        return Rooms(self._rooms.copy())
+        return FreeSpace(self._free_space.copy())
 
     def add(self, node_id: NodeId, free_bytes: int) -> None:
-        insort(self._rooms, (free_bytes, node_id))
+        insort(self._free_space, (free_bytes, node_id))
 
     def remove(self, node_id: NodeId, free_bytes: int) -> None:
-        """Remove a node, which had this much room."""
-        del self._rooms[bisect_left(self._rooms, (free_bytes, node_id))]
+        """Remove a node, which had this much space."""
+        del self._free_space[bisect_left(self._free_space, (free_bytes, node_id))]
 
     def largest(self, but: Collection[NodeId] = ()) -> int:
-        """The most room on any node except these; -1 if there is no other."""
-        return next((free_bytes for free_bytes, node_id in reversed(self._rooms) if node_id not in but), -1)
+        """The most space on any node except these; -1 if there is no other."""
+        return next((free_bytes for free_bytes, node_id in reversed(self._free_space) if node_id not in but), -1)
 
     def total(self) -> int:
-        """The room on all of them together."""
-        return sum(free_bytes for free_bytes, _ in self._rooms)
+        """The space on all of them together."""
+        return sum(free_bytes for free_bytes, _ in self._free_space)
 
     def smaller_than(self, size_bytes: int) -> list[NodeId]:
-        """The nodes with less room than this."""
-        return [node_id for _, node_id in self._rooms[: bisect_left(self._rooms, (size_bytes,))]]
+        """The nodes with less space than this."""
+        return [node_id for _, node_id in self._free_space[: bisect_left(self._free_space, (size_bytes,))]]
 
     def at_rank(self, rank: int) -> int:
-        """The room of the node at this rank, 0 being the one with the most; -1 if there are not so many."""
-        return self._rooms[-1 - rank][0] if rank < len(self._rooms) else -1
+        """The space of the node at this rank, 0 being the one with the most; -1 if there are not so many."""
+        return self._free_space[-1 - rank][0] if rank < len(self._free_space) else -1
 
 
 class Stores(Mapping[NodeId, StoreNode]):
-    """The stores of all online nodes. `put` keeps the index by room up to date."""
+    """The stores of all online nodes. `put` keeps the index by space up to date."""
 
     def __init__(self, nodes: Mapping[NodeId, StoreNode] | None = None) -> None:
         self._nodes = dict(nodes or {})
-        self.rooms = Rooms(sorted((node.free_bytes, node_id) for node_id, node in self._nodes.items() if node.takes))
+        self.free_space = FreeSpace(
+            sorted((node.free_bytes, node_id) for node_id, node in self._nodes.items() if node.takes)
+        )
 
     @classmethod
     def of(cls, nodes: Mapping[NodeId, StoreNode]) -> "Stores":
@@ -96,8 +98,8 @@ class Stores(Mapping[NodeId, StoreNode]):
         """Set a node's current store; None removes it."""
         before = self._nodes.pop(node_id, None)
         if before is not None and before.takes:
-            self.rooms.remove(node_id, before.free_bytes)
+            self.free_space.remove(node_id, before.free_bytes)
         if node is not None:
             self._nodes[node_id] = node
             if node.takes:
-                self.rooms.add(node_id, node.free_bytes)
+                self.free_space.add(node_id, node.free_bytes)

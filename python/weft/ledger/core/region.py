@@ -15,7 +15,7 @@ from weft.ledger.core.array_generations import fenced
 from weft.ledger.core.cluster import existing_cluster
 from weft.ledger.core.decision_context import DecisionContext
 from weft.ledger.core.holdings import add_holdings, holders, lose, release_holdings, touch_holders
-from weft.ledger.core.region_placement import Room, check_room, plan_layout, room_for
+from weft.ledger.core.region_placement import Capacity, check_space, plan_layout, space_for
 from weft.ledger.core.replica_count import count_machines, machine_of
 from weft.ledger.core.silent_nodes import is_offline
 from weft.ledger.core.state import Draft, View, by_free_memory
@@ -104,7 +104,7 @@ def is_on(node: Node, hostname: str | None) -> bool:
 
 
 def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext) -> tuple[Event, ...]:
-    """Plan a region. Refuses it if there is no room for all of it."""
+    """Plan a region. Refuses it if there is no space for all of it."""
     existing_cluster(view)
     if (taken := view.region_ids.get(command.name)) is not None:
         region = view.regions.get(taken)
@@ -121,7 +121,7 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
     lenders = (node for node in view.nodes.values() if can_lend(node, context.silent))
     replicas = command.replicas or max(1, count_machines(view, lenders))
     chosen = _choose_lenders(view, command, replicas, unusable)
-    stripes = check_room(command, replicas, chosen)
+    stripes = check_space(command, replicas, chosen)
     return (
         RegionPlanned(
             region_id=context.region_id(view.regions),
@@ -139,10 +139,10 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
     )
 
 
-def _choose_lenders(view: View, command: PlanRegion, replicas: int, unusable: frozenset[NodeId]) -> list[Room]:
-    """The lenders with the most room.
+def _choose_lenders(view: View, command: PlanRegion, replicas: int, unusable: frozenset[NodeId]) -> list[Capacity]:
+    """The lenders with the most space.
 
-    Avoided lenders only add what the others have no room for, and after them those on the borrower's machine.
+    Avoided lenders only add what the others have no space for, and after them those on the borrower's machine.
     """
     lenders_max = command.lenders_max or REGION_LENDERS_MAX
     is_default_pair = command.replicas is None and replicas > 1
@@ -153,23 +153,23 @@ def _choose_lenders(view: View, command: PlanRegion, replicas: int, unusable: fr
         is_beside = command.borrower is not None and is_on(node, command.borrower)
         return _BESIDE if is_beside else _AVOIDED if node.node_id in command.avoided else _PREFERRED
 
-    def choose(*ranks: int) -> list[Room]:
+    def choose(*ranks: int) -> list[Capacity]:
         able = (node for node in by_free_memory(view) if can_lend(node, unusable) and rank(node) in ranks)
-        return [_room(node) for node in islice(_one_per_machine(view, able) if is_default_pair else able, lenders_max)]
+        return [_space(node) for node in islice(_one_per_machine(view, able) if is_default_pair else able, lenders_max)]
 
-    def missing(rooms: list[Room]) -> int:
-        return stripes_for(command.size_bytes) - room_for(rooms, replicas)
+    def missing(free_space: list[Capacity]) -> int:
+        return stripes_for(command.size_bytes) - space_for(free_space, replicas)
 
     chosen = choose(_PREFERRED)
     if (missing_stripes := missing(chosen)) <= 0:
         return chosen
     # Replicas need partners of their own size, so a lender that adds a little would add nothing.
     if replicas == 1:
-        for room in (*choose(_AVOIDED), *choose(_BESIDE)):
-            share = min(room.stripes, missing_stripes)
+        for space in (*choose(_AVOIDED), *choose(_BESIDE)):
+            share = min(space.stripes, missing_stripes)
             missing_stripes -= share
-            chosen.append(room._replace(stripes=share))
-        chosen = sorted((room for room in chosen if room.stripes), key=lambda room: -room.stripes)
+            chosen.append(space._replace(stripes=share))
+        chosen = sorted((space for space in chosen if space.stripes), key=lambda space: -space.stripes)
         if len(chosen) <= lenders_max:
             return chosen
     chosen = choose(_PREFERRED, _AVOIDED)
@@ -373,7 +373,7 @@ def _row(draft: Draft, event: _RegionEvent) -> Region:
     return region
 
 
-def _room(node: Node) -> Room:
+def _space(node: Node) -> Capacity:
     assert node.incarnation is not None, "only a node that sends heartbeats lends"
     replica = Replica(node_id=node.node_id, incarnation=node.incarnation)
-    return Room(replica=replica, stripes=node.free_bytes // STRIPE_BYTES, zone=node.zone)
+    return Capacity(replica=replica, stripes=node.free_bytes // STRIPE_BYTES, zone=node.zone)

@@ -1,8 +1,8 @@
-"""Plans how a region is striped over lenders with unequal room, so that all lent memory can be used, if it fits.
+"""Plans how a region is striped over lenders with unequal space, so that all lent memory can be used, if it fits.
 
-The first band goes over every chosen lender up to the smallest room, the next over those with room left, and so on.
+The first band goes over every chosen lender up to the smallest space, the next over those with space left, and so on.
 With rooms of 5, 3 and 3 stripes and a region of 11 there are two bands: 9 stripes over three, then 2 over the first.
-Lenders with the most room come first in every band, so that a remainder goes to them.
+Lenders with the most space come first in every band, so that a remainder goes to them.
 """
 
 from collections.abc import Sequence
@@ -20,28 +20,28 @@ _NAMED_MAX = 3
 _ONE_COPY = "keep one copy, which does not survive a machine's failure, with replicas=1 or WEFT_REPLICAS=1"
 
 
-class Room(NamedTuple):
-    """A lender, the number of stripes it has room for, and its zone."""
+class Capacity(NamedTuple):
+    """A lender, the number of stripes it has space for, and its zone."""
 
     replica: Replica
     stripes: int
     zone: str = DEFAULT_ZONE
 
 
-def room_for(chosen: Sequence[Room], replicas: int) -> int:
+def space_for(chosen: Sequence[Capacity], replicas: int) -> int:
     """The number of stripes that fit if each has this many replicas."""
-    return sum(room.stripes for room in _shares(chosen, replicas))
+    return sum(space.stripes for space in _shares(chosen, replicas))
 
 
-def plan_layout(chosen: Sequence[Room], stripes: int, generation: Generation, replicas: int = 1) -> Layout:
-    """Lay `stripes` stripes out over the chosen lenders. They come in order of falling room, and together have enough.
+def plan_layout(chosen: Sequence[Capacity], stripes: int, generation: Generation, replicas: int = 1) -> Layout:
+    """Lay `stripes` stripes out over the chosen lenders. They come in order of falling space, and together have enough.
 
     With several replicas, a band of n lenders keeps the replicas of extent k at the lenders k, k + 1, …, in an order in
     which neighbours are in different zones as far as possible. So each lender holds as many extents as there are
-    replicas, and its room is divided by that.
+    replicas, and its space is divided by that.
     """
     chosen = _shares(chosen, replicas)
-    assert sum(room.stripes for room in chosen) >= stripes > 0, "only a region that fits is planned"
+    assert sum(space.stripes for space in chosen) >= stripes > 0, "only a region that fits is planned"
     bands: list[Band] = []
     first_stripe, index, used = 0, 0, 0
     active = list(chosen)
@@ -62,12 +62,12 @@ def plan_layout(chosen: Sequence[Room], stripes: int, generation: Generation, re
         index += len(extents)
         first_stripe += size
         used += height
-        active = [room for room in active if room.stripes > used]
+        active = [space for space in active if space.stripes > used]
     return Layout(generation=generation, bands=tuple(bands))
 
 
-def _shares(chosen: Sequence[Room], replicas: int) -> list[Room]:
-    """The lenders with the room that each has for its own extents of a band.
+def _shares(chosen: Sequence[Capacity], replicas: int) -> list[Capacity]:
+    """The lenders with the space that each has for its own extents of a band.
 
     A band needs a lender for each replica, so lenders without enough partners of their size count as smaller ones.
     """
@@ -76,26 +76,26 @@ def _shares(chosen: Sequence[Room], replicas: int) -> list[Room]:
     if len(chosen) < replicas:
         return []
     highest = chosen[replicas - 1].stripes
-    return [room._replace(stripes=share) for room in chosen if (share := min(room.stripes, highest) // replicas) > 0]
+    return [space._replace(stripes=share) for space in chosen if (share := min(space.stripes, highest) // replicas) > 0]
 
 
-def _by_turns(rooms: Sequence[Room]) -> list[Room]:
-    """The rooms in an order in which neighbours are in different zones, as far as there are enough zones."""
-    zones: dict[str, list[Room]] = {}
-    for room in rooms:
-        zones.setdefault(room.zone, []).append(room)
+def _by_turns(free_space: Sequence[Capacity]) -> list[Capacity]:
+    """The lenders in an order in which neighbours are in different zones, as far as there are enough zones."""
+    zones: dict[str, list[Capacity]] = {}
+    for space in free_space:
+        zones.setdefault(space.zone, []).append(space)
     if len(zones) == 1:
-        return list(rooms)
-    # Every zone's rooms are spread evenly over the circle, the largest zones first.
+        return list(free_space)
+    # Every zone's lenders are spread evenly over the circle, the largest zones first.
     placed = [
-        ((turn + 0.5) / len(members), order, room)
+        ((turn + 0.5) / len(members), order, space)
         for order, members in enumerate(sorted(zones.values(), key=len, reverse=True))
-        for turn, room in enumerate(members)
+        for turn, space in enumerate(members)
     ]
-    return [room for _, _, room in sorted(placed, key=_position)]
+    return [space for _, _, space in sorted(placed, key=_position)]
 
 
-def _position(placed: tuple[float, int, Room]) -> tuple[float, int]:
+def _position(placed: tuple[float, int, Capacity]) -> tuple[float, int]:
     return placed[0], placed[1]
 
 
@@ -104,10 +104,10 @@ def _share(stripes: int, lane: int, lanes: int) -> int:
     return -(-(stripes - lane) // lanes)
 
 
-def check_room(command: PlanRegion, replicas: int, chosen: Sequence[Room]) -> int:
-    """How many stripes a region takes. Raises `CapacityExceeded` if these lenders have too little room for it."""
+def check_space(command: PlanRegion, replicas: int, chosen: Sequence[Capacity]) -> int:
+    """How many stripes a region takes. Raises `CapacityExceeded` if these lenders have too little space for it."""
     stripes = stripes_for(command.size_bytes)
-    free_bytes = room_for(chosen, replicas) * STRIPE_BYTES
+    free_bytes = space_for(chosen, replicas) * STRIPE_BYTES
     if 1 < replicas > len(chosen):
         raise CapacityExceeded(
             f"region {command.name!r} needs {replicas} replicas on separate lenders, but the number of "

@@ -66,7 +66,7 @@ from weft.model.ids import Position
 from weft.model.journal_address import JournalPlace
 
 MESSAGE_SPARE_BYTES: Final = 4 * KIB
-"""Room for a message's headers, which count towards the largest message of a NATS server."""
+"""Space for a message's headers, which count towards the largest message of a NATS server."""
 JOURNAL_TRY_MS: Final = 1_000
 """The time after which an unanswered append is sent again under the same id."""
 assert JOURNAL_TRY_MS * 2 < JOURNAL_APPEND_MS_MAX, "an append is sent more than once before it fails"

@@ -225,7 +225,7 @@ class SnapshotFolder:
             self._write_file(unfinished, seal_snapshot(snapshot, copy.copy(self._key)))
             self._name(unfinished, path)
         except OSError:
-            # On a full disk, the part that was written would take the last room from the journal.
+            # On a full disk, the part that was written would take the last space from the journal.
             with contextlib.suppress(OSError):
                 unfinished.unlink()
             raise

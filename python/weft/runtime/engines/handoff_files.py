@@ -30,7 +30,7 @@ from weft.model.engine_pool import (
     MODELS_MAX,
     POOLS_MAX,
     PoolSnapshot,
-    Seat,
+    ReplicaKey,
     parse_device_mask,
 )
 from weft.model.shortening import shortened
@@ -42,7 +42,7 @@ FILE_BYTES_MAX: Final = 65_536
 """A handoff file has a few hundred bytes. A much longer file is something else."""
 
 FILES_MAX: Final = 4 * POOLS_MAX
-"""Leaves room for the files of engines that were killed. Each file is checked at every read."""
+"""Leaves space for the files of engines that were killed. Each file is checked at every read."""
 
 _FAILED_READS_MAX: Final = 2
 """A file is reported after this many reads with the same error. A file that is being written is complete by then."""
@@ -174,7 +174,7 @@ class EnginePools:
     def __init__(self, promised: Iterable[str] = (), remark: Callable[[str], None] = lambda _: None) -> None:
         self._remark = remark
         self._was_full = False
-        self._pools: dict[Seat, PoolSnapshot] = {one.seat: one for one in map(_empty, promised)}
+        self._pools: dict[ReplicaKey, PoolSnapshot] = {one.replica_key: one for one in map(_empty, promised)}
 
     def see(self, files: Iterable[HandoffFile], is_alive: Callable[[int], bool]) -> bool:
         """Update the pools from the current files; returns whether anything changed.
@@ -183,27 +183,27 @@ class EnginePools:
         name counts, because a replaced engine may leave its file behind.
         """
         living = (one for one in files if one.handoff.pid is None or is_alive(one.handoff.pid))
-        by_seat = {(one.handoff.pool_id, one.handoff.replica_id): one for one in living}
-        if len(by_seat) > POOLS_MAX and not self._was_full:
+        by_key = {(one.handoff.pool_id, one.handoff.replica_id): one for one in living}
+        if len(by_key) > POOLS_MAX and not self._was_full:
             self._remark(
-                f"the handoff files describe {len(by_seat)} engines, and at most {POOLS_MAX} get work, the newest "
+                f"the handoff files describe {len(by_key)} engines, and at most {POOLS_MAX} get work, the newest "
                 "ones; remove the files of engines that have exited"
             )
-        self._was_full = len(by_seat) > POOLS_MAX
-        newest = sorted(by_seat.items(), key=lambda item: -item[1].modified_ns)
-        seen = {seat: to_snapshot(one.handoff) for seat, one in newest}
+        self._was_full = len(by_key) > POOLS_MAX
+        newest = sorted(by_key.items(), key=lambda item: -item[1].modified_ns)
+        seen = {replica_key: to_snapshot(one.handoff) for replica_key, one in newest}
         described = {pool_id for pool_id, _ in seen}
         for pool in self._pools.values():
             if pool.pool_id not in described:
                 described.add(pool.pool_id)
-                seen[pool.seat] = _unready(pool)
+                seen[pool.replica_key] = _unready(pool)
         # Ready replicas come first, so that the limit never drops one in favour of one that is gone.
         before, self._pools = self._pools, dict(islice(seen.items(), POOLS_MAX))
         return self._pools != before
 
     def snapshots(self, *, draining: bool = False) -> list[PoolSnapshot]:
         """All replicas of all pools, sorted. With `draining`, all are marked as draining."""
-        pools = [self._pools[seat] for seat in sorted(self._pools)]
+        pools = [self._pools[replica_key] for replica_key in sorted(self._pools)]
         return [msgspec.structs.replace(pool, draining=True) for pool in pools] if draining else pools
 
     @property

@@ -29,9 +29,9 @@ def mint_token(secret: bytes, *allow: str, expires_at_s: float | None = None) ->
     claims: dict[str, Any] = {"Allow": list(allow), "Nonce": "", "ExpiresAt": "0001-01-01T00:00:00Z"}
     if expires_at_s is not None:
         claims["ExpiresAt"] = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(expires_at_s))
-    head = _spell(json.dumps({"alg": "HS256", "typ": "JWT"}).encode())
-    body = _spell(json.dumps(claims).encode())
-    return f"{head}.{body}.{_spell(hmac.digest(secret, f'{head}.{body}'.encode(), hashlib.sha256))}"
+    head = _format(json.dumps({"alg": "HS256", "typ": "JWT"}).encode())
+    body = _format(json.dumps(claims).encode())
+    return f"{head}.{body}.{_format(hmac.digest(secret, f'{head}.{body}'.encode(), hashlib.sha256))}"
 
 
 class NodeDouble:
@@ -146,7 +146,7 @@ class NodeDouble:
         if not text.startswith("Bearer ") or len(parts) != 3:
             return None
         head, body, seal = parts
-        expected = _spell(hmac.digest(self._secret, f"{head}.{body}".encode(), hashlib.sha256))
+        expected = _format(hmac.digest(self._secret, f"{head}.{body}".encode(), hashlib.sha256))
         if not hmac.compare_digest(seal, expected):
             return None
         claims = json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))
@@ -166,7 +166,7 @@ def _error(number: Any, code: int, said: str) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "error": {"code": code, "message": said}, "id": number}
 
 
-def _spell(data: bytes) -> str:
+def _format(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 

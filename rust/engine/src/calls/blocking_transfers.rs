@@ -109,7 +109,7 @@ impl Link {
             }
         };
         let asked = inquiry.as_ref().map_or(&[][..], |inquiry| &inquiry.pieces);
-        let mut patience = None;
+        let mut timeout = None;
         let (mut fenced, mut damages) = (0, 0);
         let result = loop {
             let attempted = match tried.take() {
@@ -137,7 +137,7 @@ impl Link {
                 && failure.is(Code::NotSupported)
                 && caller_lane.lane.as_ref().is_some_and(|lane| !lane.driven.reaches_extents())
             {
-                // Lanes to neighbours cannot access a GPU's memory, so the next one has a TCP connection beside it.
+                // Lanes to local peers cannot access a GPU's memory, so the next one has a TCP connection beside it.
                 self.reach_over_tcp();
                 caller_lane.lane = None;
                 continue;
@@ -161,7 +161,7 @@ impl Link {
             damages += u32::from(damaged);
             if !(failure.temporary || damaged)
                 || (self.stop.interrupted)()
-                || !patience.get_or_insert_with(|| Retry::until(deadline)).wait(failure.code)
+                || !timeout.get_or_insert_with(|| Retry::until(deadline)).wait(failure.code)
             {
                 break Err(failure);
             }
@@ -217,7 +217,7 @@ impl Link {
                 Ok(())
             }
             Outcome::Refused(refusal) if refusal.code == Code::TooLarge => {
-                // The connection's handle table is full; a new connection has room.
+                // The connection's handle table is full; a new connection has space.
                 let failure = Failure { temporary: true, ..Failure::refused(&self.peer.name, &refusal) };
                 Err(AttemptError::Lane { failure, fence: false })
             }

@@ -1,4 +1,4 @@
-//! How a process asks a neighbour (a process on this host) for access to its memory, and waits for the answer.
+//! How a process asks a local peer (a process on this host) for access to its memory, and waits for the answer.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use weft_cuda::SharedMemory;
 use weft_sys::clock;
-use weft_sys::neighbour::{Connection, Credentials, PLACES, RECORD_BYTES_MAX, Slate};
+use weft_sys::local_peer::{Connection, CounterPage, Credentials, PLACES, RECORD_BYTES_MAX};
 use weft_sys::readiness::{self, Interest};
 use weft_wire::{Code, Refusal};
 
@@ -21,8 +21,8 @@ pub struct OwnerHello {
     /// The connection for requests.
     pub connection: Connection,
     /// Its gates.
-    pub slate: Slate,
-    /// The word on its slate.
+    pub counter_page: CounterPage,
+    /// The word on its counter page.
     pub word: u64,
     /// The word's address in its memory.
     pub word_at: u64,
@@ -44,12 +44,12 @@ pub fn connect_owner(socket: &str, incarnation: u64, deadline: Instant) -> io::R
     if length != HELLO_BYTES || hello[..4] != MAGIC || number(4) != incarnation {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let slate = Slate::take(descriptor)?;
+    let counter_page = CounterPage::take(descriptor)?;
     let (word, word_at) = (number(12), number(20));
-    if slate.word().load(Ordering::SeqCst) != word {
+    if counter_page.word().load(Ordering::SeqCst) != word {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    Ok(OwnerHello { connection, slate, word, word_at, who })
+    Ok(OwnerHello { connection, counter_page, word, word_at, who })
 }
 
 /// Waits for the next record of a connection, and the descriptor sent with it.
@@ -78,7 +78,7 @@ pub fn receive_record(
 /// A grant, as the owner sent it.
 #[derive(Clone, Copy, Debug)]
 pub struct Granted {
-    /// The place on the slate.
+    /// The place on the counter page.
     pub place: usize,
     /// The value of its gate while the right holds.
     pub gate: u32,

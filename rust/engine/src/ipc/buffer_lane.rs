@@ -11,14 +11,14 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use weft_cuda::SharedMemory;
+use weft_sys::local_peer::{RECORD_BYTES_MAX, Remote, read_memory, user, write_memory};
 use weft_sys::memory::Span;
-use weft_sys::neighbour::{RECORD_BYTES_MAX, Remote, read_memory, user, write_memory};
 use weft_sys::readiness::Interest;
 use weft_transport::{Driven, Finished, Forgotten, Outcome, Payload, PeerIdentity, Submission, TransportError};
 use weft_wire::{Code, Header, Kind, Range, Refusal};
 
 use crate::ipc::asking_for_access::{self, Granted};
-use crate::ipc::mapped_buffers::{self, MappedBuffer, Neighbour, ReadOutcome};
+use crate::ipc::mapped_buffers::{self, LocalPeer, MappedBuffer, ReadOutcome};
 use crate::ipc::sharing_server::AttachRequest;
 use crate::ipc::{GPU_INDEX, Watch};
 use crate::link::FastTransport;
@@ -49,7 +49,7 @@ impl IpcTransport {
         if met.who.user != user() || met.who.process <= 0 {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        // The first copy shows whether the kernel allows copying, and that this process is the one that made the slate.
+        // The first copy shows whether the kernel allows copying, and that this process is the one that made the counter page.
         let mut seen = [0u8; 8];
         let word = [Remote { base: met.word_at, length: 8 }];
         read_memory(met.who.process, &word, &[Span::of(&mut seen)]).map_err(|error| match error.kind() {
@@ -66,7 +66,7 @@ impl IpcTransport {
             process: met.who.process,
             word: met.word,
             word_at: met.word_at,
-            neighbour: Arc::new(Neighbour::new(met.connection, met.slate)),
+            local_peer: Arc::new(LocalPeer::new(met.connection, met.counter_page)),
             watch: Arc::clone(&self.watch),
             peer: self.peer.clone(),
             now_ms: self.now_ms,
@@ -96,7 +96,7 @@ impl FastTransport for IpcTransport {
     }
 }
 
-/// An attached buffer of the neighbour, with its mapping if there is one.
+/// An attached buffer of the local peer, with its mapping if there is one.
 struct Attached {
     granted: Granted,
     shown: Option<Arc<MappedBuffer>>,
@@ -113,7 +113,7 @@ impl Attached {
         self.granted.base != 0
     }
 
-    /// A range of it, in the neighbour's addresses.
+    /// A range of it, in the local peer's addresses.
     fn remote(&self, range: &Range) -> Remote {
         let length = usize::try_from(range.length).expect("a frame is at most 64 MiB");
         Remote { base: self.granted.base + range.offset, length }
@@ -121,10 +121,10 @@ impl Attached {
 }
 
 struct IpcLane {
-    neighbour: Arc<Neighbour>,
+    local_peer: Arc<LocalPeer>,
     watch: Arc<Watch>,
     process: i32,
-    /// The word on the slate, and its address in the owner's memory.
+    /// The word on the counter page, and its address in the owner's memory.
     word: u64,
     word_at: u64,
     peer: PeerIdentity,
@@ -147,7 +147,7 @@ impl IpcLane {
     fn ask(&mut self) -> Result<bool, TransportError> {
         let mut moved = false;
         while let Some((id, record)) = self.unsent.pop_front() {
-            match self.neighbour.connection.send(&record, None) {
+            match self.local_peer.connection.send(&record, None) {
                 Ok(()) => {
                     self.asking.push_back((Some(id), record));
                     moved = true;
@@ -164,7 +164,7 @@ impl IpcLane {
 
     fn receive_record(&mut self, finished: &mut Vec<Finished>) -> Result<bool, TransportError> {
         let mut record = [0u8; RECORD_BYTES_MAX];
-        let (length, descriptor) = match self.neighbour.connection.receive(&mut record) {
+        let (length, descriptor) = match self.local_peer.connection.receive(&mut record) {
             Ok((0, _)) => return Err(self.lost("waiting for a response", None)),
             Ok(received) => received,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
@@ -178,7 +178,7 @@ impl IpcLane {
                 let views = self.attached.iter().filter(|attached| attached.shown.is_some()).count();
                 let shown = descriptor
                     .filter(|_| mapped_buffers::may_map(views))
-                    .and_then(|descriptor| self.watch.map(&self.neighbour, &granted, descriptor, 0));
+                    .and_then(|descriptor| self.watch.map(&self.local_peer, &granted, descriptor, 0));
                 self.attached.push(Attached { granted, shown });
                 let mut header = Header::new(Kind::Reply, 0);
                 header.handle = self.attached.len() as u64;
@@ -256,7 +256,7 @@ impl IpcLane {
         Outcome::Refused(Refusal::new(Code::ExtentLost, detail))
     }
 
-    /// Lets a GPU copy from or to the neighbour's GPU memory, while counted as inside the buffer's place.
+    /// Lets a GPU copy from or to the local peer's GPU memory, while counted as inside the buffer's place.
     fn copy_by_gpu(
         &self,
         attached: &Attached,
@@ -267,12 +267,12 @@ impl IpcLane {
     ) -> io::Result<Outcome> {
         let ranges: Vec<(u64, usize)> =
             ranges.iter().map(|range| (range.offset, attached.remote(range).length)).collect();
-        let (gate, inside) = self.neighbour.slate.place(attached.granted.place);
+        let (gate, inside) = self.local_peer.counter_page.place(attached.granted.place);
         // The order matters as in `copy_by_kernel`.
         inside.fetch_add(1, Ordering::SeqCst);
         let copied = if gate.load(Ordering::SeqCst) != attached.granted.gate {
             Ok(self.taken_back())
-        } else if self.neighbour.connection.is_over() {
+        } else if self.local_peer.connection.is_over() {
             Err(io::ErrorKind::ConnectionReset.into())
         } else {
             let is_own = u32::try_from(self.process).is_ok_and(|process| process == std::process::id());
@@ -290,7 +290,7 @@ impl IpcLane {
     /// from here.
     fn move_ranges(&self, attached: &Attached, write: bool, ranges: &[Range], spans: &[Span]) -> io::Result<bool> {
         if !write && let Some(shown) = &attached.shown {
-            match self.neighbour.read(shown, ranges, spans) {
+            match self.local_peer.read(shown, ranges, spans) {
                 ReadOutcome::Seen => return Ok(true),
                 ReadOutcome::TakenBack => return Ok(false),
                 ReadOutcome::Gone => return Err(io::ErrorKind::ConnectionReset.into()),
@@ -326,13 +326,13 @@ impl IpcLane {
         let (remotes, locals) = (remote.len() - 1, local.len() - 1);
         remote[remotes] = Remote { base: self.word_at, length: word.len() };
         local[locals] = Span::of(&mut word);
-        let (gate, inside) = self.neighbour.slate.place(attached.granted.place);
+        let (gate, inside) = self.local_peer.counter_page.place(attached.granted.place);
         // Count this copy before reading the gate: then an owner that closes the gate either is noticed here or sees
         // this copy inside.
         inside.fetch_add(1, Ordering::SeqCst);
         let result = if gate.load(Ordering::SeqCst) != attached.granted.gate {
             Ok(false)
-        } else if write && self.neighbour.connection.is_over() {
+        } else if write && self.local_peer.connection.is_over() {
             Err(io::ErrorKind::ConnectionReset.into())
         } else if write {
             write_memory(self.process, &remote[..remotes], &local[..locals]).map(|()| true)
@@ -355,7 +355,7 @@ fn as_gpu_memory(mut question: Vec<u8>) -> Option<Vec<u8>> {
     is_first.then_some(question)
 }
 
-/// A free entry in a list of the neighbour's memory.
+/// A free entry in a list of the local peer's memory.
 const NOTHING: Remote = Remote { base: 0, length: 0 };
 
 impl Driven for IpcLane {
@@ -364,7 +364,7 @@ impl Driven for IpcLane {
             && let Payload::Owned(opening) = &submission.payload
         {
             let (index, life) = (submission.header.offset, submission.header.tag);
-            // An index out of range is refused by the neighbour, like any extent that does not exist.
+            // An index out of range is refused by the local peer, like any extent that does not exist.
             let asked = AttachRequest { index: u32::try_from(index).unwrap_or(u32::MAX), life, opening };
             self.unsent.push_back((submission.id, asked.encode()));
         } else {
@@ -436,7 +436,7 @@ impl Driven for IpcLane {
         if !self.copies.is_empty() {
             return None;
         }
-        Some((self.neighbour.connection.as_fd(), Interest { readable: true, writable: !self.unsent.is_empty() }))
+        Some((self.local_peer.connection.as_fd(), Interest { readable: true, writable: !self.unsent.is_empty() }))
     }
 
     fn reaches_extents(&self) -> bool {

@@ -6,13 +6,13 @@
 //!
 //! A lender also hands its extents to processes of other users, which map and read them. Such a client has already
 //! opened the extent over TCP, and presents the same grant here. The kernel allows it to read the memory and nothing
-//! else, and its gates are on a slate of its own.
+//! else, and its gates are on a counter page of its own.
 
 use std::io;
 use std::sync::Arc;
 
 use weft_cuda::SharedMemory;
-use weft_sys::neighbour::{Credentials, user};
+use weft_sys::local_peer::{Credentials, user};
 use weft_transport::{Granted, Identity, Server};
 use weft_wire::{Code, Refusal};
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::io;
 
-use weft_sys::neighbour::{Connection, Listener};
+use weft_sys::local_peer::{Connection, Listener};
 use weft_sys::readiness::{Interest, Poller};
 
 /// The listening sockets, which share one token of a poller.

@@ -1,7 +1,7 @@
-//! What this process shares with one neighbour: the connection, the neighbour's slate, and mappings of its memory.
+//! What this process shares with one local peer: the connection, the local peer's counter page, and mappings of its memory.
 //!
 //! A mapping outlives the right to use it, because the kernel does not take it back. So every read checks its place on
-//! the slate before and after, like the reader of a sequence lock. If the buffer was taken back in between, the bytes
+//! the counter page before and after, like the reader of a sequence lock. If the buffer was taken back in between, the bytes
 //! may already be those of its next use, and are discarded. The owner need not wait for such readers: reading memory
 //! that stays mapped does no harm.
 //!
@@ -11,29 +11,29 @@
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex, TryLockError, Weak};
 
+use weft_sys::local_peer::{Connection, CounterPage};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
-use weft_sys::neighbour::{Connection, Slate};
 use weft_sys::view::View;
 use weft_wire::Range;
 
-/// Most buffers of one neighbour that one lane maps; a process can have 65 530 mappings. Further buffers are copied by
+/// Most buffers of one local peer that one lane maps; a process can have 65 530 mappings. Further buffers are copied by
 /// the kernel.
 const VIEWS_MAX: usize = 1024;
 
-/// One neighbour, shared by the lane and the watch.
-pub struct Neighbour {
+/// One local peer, shared by the lane and the watch.
+pub struct LocalPeer {
     /// The connection for attach requests.
     pub connection: Connection,
     /// Its gates.
-    pub slate: Slate,
+    pub counter_page: CounterPage,
     /// Whether the watch knows it; only written under the watch's lock.
     pub is_watched: AtomicBool,
     gone: AtomicBool,
     shown: Mutex<Vec<Weak<MappedBuffer>>>,
 }
 
-/// A mapped buffer of the neighbour, until it is taken back, it expires or the neighbour is gone.
+/// A mapped buffer of the local peer, until it is taken back, it expires or the local peer is gone.
 pub struct MappedBuffer {
     view: Mutex<Option<View>>,
     place: usize,
@@ -54,11 +54,11 @@ pub enum ReadOutcome {
     Unmapped,
 }
 
-impl Neighbour {
-    /// A neighbour of which nothing is mapped yet.
-    pub fn new(connection: Connection, slate: Slate) -> Self {
+impl LocalPeer {
+    /// A local peer of which nothing is mapped yet.
+    pub fn new(connection: Connection, counter_page: CounterPage) -> Self {
         let (is_watched, gone) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { connection, slate, is_watched, gone, shown: Mutex::default() }
+        Self { connection, counter_page, is_watched, gone, shown: Mutex::default() }
     }
 
     /// Keeps a mapping under its place, until it must be released.
@@ -110,13 +110,13 @@ impl Neighbour {
         list.len()
     }
 
-    /// Records that the neighbour's connection has ended: nothing read from now on is valid.
+    /// Records that the local peer's connection has ended: nothing read from now on is valid.
     pub fn leave(&self) {
         self.gone.store(true, Ordering::Release);
     }
 
     fn is_lent(&self, shown: &MappedBuffer) -> bool {
-        self.slate.place(shown.place).0.load(Ordering::Acquire) == shown.gate
+        self.counter_page.place(shown.place).0.load(Ordering::Acquire) == shown.gate
     }
 }
 

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
+use weft_sys::local_peer::RECORD_BYTES_MAX;
 use weft_sys::memory::Span;
-use weft_sys::neighbour::RECORD_BYTES_MAX;
 use weft_sys::view::View;
 use weft_transport::{Request, written_bytes, zero};
 use weft_wire::{Flags, Header, Kind, PAGE_BYTES, Range, SPARSE_PAGES_MAX};
 
 use crate::ipc::Watch;
 use crate::ipc::asking_for_access;
-use crate::ipc::mapped_buffers::{MappedBuffer, Neighbour, ReadOutcome, gather};
+use crate::ipc::mapped_buffers::{LocalPeer, MappedBuffer, ReadOutcome, gather};
 use crate::ipc::sharing_server::AttachRequest;
 
 /// How long a lender on this host has to say hello, or to hand over an extent, before TCP is used.
@@ -56,7 +56,7 @@ struct Mapped {
 /// Mapped extents of one lender, as the fast path beside its TCP connection.
 pub(super) struct MappedExtents {
     /// `None` after the UNIX connection failed.
-    neighbour: Option<Arc<Neighbour>>,
+    local_peer: Option<Arc<LocalPeer>>,
     watch: Arc<Watch>,
     now_ms: fn() -> u64,
     extents: HashMap<u64, Mapped>,
@@ -65,12 +65,12 @@ pub(super) struct MappedExtents {
 
 impl MappedExtents {
     pub(super) fn new(
-        neighbour: Neighbour,
+        local_peer: LocalPeer,
         watch: Arc<Watch>,
         now_ms: fn() -> u64,
         counters: Arc<IpcCounters>,
     ) -> Self {
-        Self { neighbour: Some(Arc::new(neighbour)), watch, now_ms, extents: HashMap::new(), counters }
+        Self { local_peer: Some(Arc::new(local_peer)), watch, now_ms, extents: HashMap::new(), counters }
     }
 
     /// Whether a request is a valid read of a mapped extent.
@@ -92,26 +92,26 @@ impl MappedExtents {
 
     /// Requests an extent again that was opened over TCP, and maps it. If that fails, the extent stays on TCP.
     pub(super) fn map(&mut self, handle: u64, header: &Header, opening: &[u8], deadline: Instant) {
-        let Some(neighbour) = &self.neighbour else { return };
+        let Some(local_peer) = &self.local_peer else { return };
         let Ok(index) = u32::try_from(header.offset) else { return };
         let record = AttachRequest { index, life: header.tag, opening }.encode();
         let mut answer = [0u8; RECORD_BYTES_MAX];
-        let heard = neighbour.connection.send(&record, None).and_then(|()| {
+        let heard = local_peer.connection.send(&record, None).and_then(|()| {
             asking_for_access::receive_record(
-                &neighbour.connection,
+                &local_peer.connection,
                 &mut answer,
                 deadline.min(clock::now() + ANSWER_MAX),
             )
         });
         let Ok((length @ 1.., descriptor)) = heard else {
             // A late answer could be mistaken for the next one, so stop using this connection.
-            self.neighbour = None;
+            self.local_peer = None;
             self.extents.clear();
             return;
         };
         let Some(Ok(granted)) = asking_for_access::granted(&answer[..length]) else { return };
         let Ok(tail) = usize::try_from(written_bytes(granted.length)) else { return };
-        let mapped = descriptor.and_then(|descriptor| self.watch.map(neighbour, &granted, descriptor, tail));
+        let mapped = descriptor.and_then(|descriptor| self.watch.map(local_peer, &granted, descriptor, tail));
         if let Some(shown) = mapped {
             self.counters.extents.fetch_add(1, Ordering::Relaxed);
             let (content, expires_at_ms) = (granted.length, granted.expires_at_ms);
@@ -135,28 +135,28 @@ impl MappedExtents {
 
     /// Reads the answer to a request out of its mapping. Returns `None` if the right to the extent has ended.
     fn read(&self, header: &Header, ranges: &[Range], into: &[Span]) -> Option<Header> {
-        let (mapped, neighbour) = (self.extents.get(&header.handle)?, self.neighbour.as_ref()?);
-        let room: usize = into.iter().map(|span| span.len()).sum();
+        let (mapped, local_peer) = (self.extents.get(&header.handle)?, self.local_peer.as_ref()?);
+        let space: usize = into.iter().map(|span| span.len()).sum();
         let mut reply = Header::new(Kind::Reply, 0);
         let single = [Range { offset: header.offset, length: header.length }];
         let ranges = if ranges.is_empty() { &single[..] } else { ranges };
-        let read = neighbour.read_with(&mapped.shown, |view| {
+        let read = local_peer.read_with(&mapped.shown, |view| {
             if header.flags.has(Flags::SPARSE) {
                 let mut parts = Vec::new();
                 sparse(view, mapped.content, ranges[0], &mut reply, &mut parts);
-                gather(view, &parts, into, 0, room);
+                gather(view, &parts, into, 0, space);
             } else if ranges.iter().all(|range| pages_of(range).all(|page| !is_written(view, mapped.content, page))) {
                 reply.flags = Flags::ZERO;
                 into.iter().copied().for_each(zero);
             } else {
                 reply.length = header.length;
-                gather(view, ranges, into, 0, room);
+                gather(view, ranges, into, 0, space);
             }
         });
         if read != ReadOutcome::Seen {
             return None;
         }
-        self.counters.read_bytes.fetch_add(reply.length.min(room as u64), Ordering::Relaxed);
+        self.counters.read_bytes.fetch_add(reply.length.min(space as u64), Ordering::Relaxed);
         Some(reply)
     }
 }

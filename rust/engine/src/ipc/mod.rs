@@ -4,7 +4,7 @@
 //! ```text
 //! client                               owner
 //!   │── connect, abstract UNIX socket ──►│  the kernel tells each who the other is
-//!   │◄── "WIPC", life, where the slate ──│  with the slate's descriptor
+//!   │◄── "WIPC", life, where the counter page ──│  with the counter page's descriptor
 //!   │── attach: opening and grant ──────►│  checked as on any lane
 //!   │◄── place, address, size ───────────│  with the memory's descriptor, if it can be mapped
 //!   └── check the place · copy · check again    without the owner
@@ -21,7 +21,7 @@
 //! Extents of regions that a server lends ([`granting_access`]) work the same way. They have a socket of their own, are
 //! open to processes of any user, and can only be mapped ([`reading_regions`]).
 //!
-//! The owner gives each client a page of shared memory, the *slate*. For each attached buffer it has a *place*: a gate,
+//! The owner gives each client a page of shared memory, the *counter page*. For each attached buffer it has a *place*: a gate,
 //! and a count of copies in progress. An owner that takes a buffer back closes its gate. A client that copies through
 //! the kernel has counted itself in, and the owner waits until it has left. A client that copies out of a mapping
 //! checks the gate again afterwards and discards what it read if the gate was closed, so the owner need not wait.
@@ -49,7 +49,7 @@ pub use unmapping::Watch;
 
 /// The first bytes that an owner sends.
 const MAGIC: [u8; 4] = *b"WIPC";
-/// The length of its hello: magic, life, the word on the slate, the word's address.
+/// The length of its hello: magic, life, the word on the counter page, the word's address.
 const HELLO_BYTES: usize = 28;
 /// The first byte of an answer that grants an attach.
 const GRANTED: u8 = 0;

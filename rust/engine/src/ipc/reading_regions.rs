@@ -14,13 +14,13 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use weft_sys::clock;
-use weft_sys::neighbour::{Connection, RECORD_BYTES_MAX};
+use weft_sys::local_peer::{Connection, RECORD_BYTES_MAX};
 use weft_transport::{Driven, Identity, Lane, PeerIdentity, TcpDriven, TcpLane, TransportError, Upgrade};
 use weft_wire::encode_opening;
 
 use crate::ipc::Watch;
 use crate::ipc::asking_for_access;
-use crate::ipc::mapped_buffers::Neighbour;
+use crate::ipc::mapped_buffers::LocalPeer;
 use crate::ipc::mapped_extents::{ANSWER_MAX, IpcCounters, MappedExtents};
 use crate::ipc::mapped_lane::MappedLane;
 use crate::ipc::sharing_server::AttachRequest;
@@ -87,8 +87,8 @@ impl IpcUpgrade {
         let met = asking_for_access::connect_owner(&socket, peer.incarnation, deadline.min(clock::now() + ANSWER_MAX))
             .ok()?;
         self.counters.upgrades.fetch_add(1, Ordering::Relaxed);
-        let neighbour = Neighbour::new(met.connection, met.slate);
-        Some(MappedExtents::new(neighbour, Arc::clone(&self.watch), self.now_ms, Arc::clone(&self.counters)))
+        let local_peer = LocalPeer::new(met.connection, met.counter_page);
+        Some(MappedExtents::new(local_peer, Arc::clone(&self.watch), self.now_ms, Arc::clone(&self.counters)))
     }
 
     /// The counters so far.

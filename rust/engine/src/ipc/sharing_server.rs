@@ -1,8 +1,8 @@
-//! Serves neighbours (processes on this host): one thread answers their requests for memory, and gates control the
+//! Serves local peers (processes on this host): one thread answers their requests for memory, and gates control the
 //! memory they were given.
 //!
-//! An [`AccessPolicy`] decides what a neighbour may access; this file hands the memory over and takes it back. What if
-//! a neighbour dies while inside a buffer? The end of its connection removes it from the count. What if it sends
+//! An [`AccessPolicy`] decides what a local peer may access; this file hands the memory over and takes it back. What if
+//! a local peer dies while inside a buffer? The end of its connection removes it from the count. What if it sends
 //! requests and does not read the answers? It is disconnected.
 
 use std::collections::HashMap;
@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use weft_cuda::SharedMemory;
 use weft_sys::clock;
+use weft_sys::local_peer::{Connection, CounterPage, Credentials, PLACES, RECORD_BYTES_MAX};
 use weft_sys::lock::MutexExt;
-use weft_sys::neighbour::{Connection, Credentials, PLACES, RECORD_BYTES_MAX, Slate};
 use weft_sys::readiness::{Interest, Poller, Ready, Waker};
 use weft_transport::{Bypass, Server};
 use weft_wire::{Code, Reader, Refusal};
@@ -25,14 +25,14 @@ use crate::ipc::listeners::Listeners;
 use crate::ipc::{GRANTED, GRANTED_BYTES, HELLO_BYTES, MAGIC, REFUSED};
 use crate::registered_buffers::Withdraw;
 
-/// Most neighbours at once; each has a slate of 64 KiB.
-const NEIGHBOURS_MAX: usize = 256;
+/// Most local peers at once; each has a counter page of 64 KiB.
+const LOCAL_PEERS_MAX: usize = 256;
 const TOKEN_WAKER: u64 = 0;
 const TOKEN_LISTENER: u64 = 1;
 const TOKEN_FIRST: u64 = 2;
-/// How often a withdrawal checks whether neighbours have left; copying a large piece takes a millisecond.
+/// How often a withdrawal checks whether local peers have left; copying a large piece takes a millisecond.
 const LOOK_EVERY: Duration = Duration::from_micros(50);
-/// How long closing waits for neighbours that are still inside.
+/// How long closing waits for local peers that are still inside.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
 
 /// A request to attach a buffer or an extent, with the same contents as an `open` over TCP.
@@ -65,7 +65,7 @@ impl<'a> AttachRequest<'a> {
     }
 }
 
-/// What a neighbour has a right to.
+/// What a local peer has a right to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Right {
     /// An advertised buffer.
@@ -79,7 +79,7 @@ pub trait AccessPolicy: Send + Sync + 'static {
     /// Whether a process that connected may send requests at all.
     fn accepts_client(&self, who: &Credentials) -> bool;
 
-    /// Checks a neighbour's request.
+    /// Checks a local peer's request.
     ///
     /// # Errors
     /// The refusal to send.
@@ -90,7 +90,7 @@ pub trait AccessPolicy: Send + Sync + 'static {
     fn holds(&self, right: &Right) -> bool;
 }
 
-/// Memory granted to a neighbour.
+/// Memory granted to a local peer.
 pub struct GrantedMemory {
     /// The right, which can be revoked.
     pub right: Right,
@@ -110,9 +110,9 @@ pub struct GrantedMemory {
 
 struct Client {
     connection: Connection,
-    slate: Arc<Slate>,
+    counter_page: Arc<CounterPage>,
     gone: Arc<AtomicBool>,
-    /// The slate's places in use, by right, and the free ones.
+    /// The counter page's places in use, by right, and the free ones.
     places: HashMap<Right, Vec<u32>>,
     place_next: u32,
     free: Vec<u32>,
@@ -122,14 +122,14 @@ struct Client {
 struct Shared {
     incarnation: u64,
     policy: Box<dyn AccessPolicy>,
-    neighbours: Mutex<HashMap<u64, Client>>,
+    local_peers: Mutex<HashMap<u64, Client>>,
     waker: Waker,
     closing: AtomicBool,
-    /// Whether a neighbour was still inside when it closed.
+    /// Whether a local peer was still inside when it closed.
     occupied: AtomicBool,
 }
 
-/// Serves neighbours until it is closed. The store of `server` tells it which rights to extents end.
+/// Serves local peers until it is closed. The store of `server` tells it which rights to extents end.
 pub struct IpcServer {
     name: String,
     shared: Arc<Shared>,
@@ -152,7 +152,7 @@ impl IpcServer {
         let shared = Arc::new(Shared {
             incarnation,
             policy: Box::new(policy),
-            neighbours: Mutex::new(HashMap::new()),
+            local_peers: Mutex::new(HashMap::new()),
             waker: Waker::new()?,
             closing: AtomicBool::new(false),
             occupied: AtomicBool::new(false),
@@ -173,12 +173,12 @@ impl IpcServer {
         &self.name
     }
 
-    /// Withdraws buffers from neighbours. Call it before their memory is freed.
+    /// Withdraws buffers from local peers. Call it before their memory is freed.
     pub fn withdrawing(&self) -> Arc<dyn Withdraw> {
         Arc::clone(&self.shared) as _
     }
 
-    /// After closing: whether a neighbour that was stopped in the middle of a copy may still write to its buffer.
+    /// After closing: whether a local peer that was stopped in the middle of a copy may still write to its buffer.
     pub fn is_occupied(&self) -> bool {
         self.shared.occupied.load(Ordering::SeqCst)
     }
@@ -200,7 +200,7 @@ impl Drop for IpcServer {
     }
 }
 
-/// Ends rights to extents only. Rights to buffers end through [`Withdraw`], which waits for neighbours.
+/// Ends rights to extents only. Rights to buffers end through [`Withdraw`], which waits for local peers.
 impl Bypass for Shared {
     fn raise(&self, region_id: &str, lowest: u64) -> bool {
         self.close_gates(|region, _, generation| region == region_id && generation < lowest);
@@ -223,22 +223,22 @@ impl Bypass for Shared {
 }
 
 impl Withdraw for Shared {
-    /// Closes the buffer's gates, and waits for neighbours that are inside.
+    /// Closes the buffer's gates, and waits for local peers that are inside.
     fn withdraw(&self, buffer: u64, timeout: Duration) -> bool {
         let (right, until) = (Right::Buffer(buffer), clock::now() + timeout);
         let mut close_gates: Vec<Shut> = Vec::new();
         for (token, client) in self.lock().iter_mut() {
             if let Some(places) = client.places.get(&right) {
                 for place in places {
-                    client.slate.place(*place as usize).0.store(0, Ordering::SeqCst);
+                    client.counter_page.place(*place as usize).0.store(0, Ordering::SeqCst);
                 }
-                close_gates.push((Arc::clone(&client.slate), Arc::clone(&client.gone), places.clone(), *token));
+                close_gates.push((Arc::clone(&client.counter_page), Arc::clone(&client.gone), places.clone(), *token));
             }
         }
-        for (slate, gone, places, token) in close_gates {
-            // A neighbour that entered before the gate was closed stays counted until its copy is done or its process
+        for (counter_page, gone, places, token) in close_gates {
+            // A local peer that entered before the gate was closed stays counted until its copy is done or its process
             // ends.
-            while places.iter().any(|place| slate.place(*place as usize).1.load(Ordering::SeqCst) > 0) {
+            while places.iter().any(|place| counter_page.place(*place as usize).1.load(Ordering::SeqCst) > 0) {
                 if gone.load(Ordering::SeqCst) {
                     break;
                 }
@@ -257,12 +257,12 @@ impl Withdraw for Shared {
     }
 }
 
-/// Places whose gates were closed: the slate, whether that neighbour is gone, the places, and its token.
-type Shut = (Arc<Slate>, Arc<AtomicBool>, Vec<u32>, u64);
+/// Places whose gates were closed: the counter page, whether that local peer is gone, the places, and its token.
+type Shut = (Arc<CounterPage>, Arc<AtomicBool>, Vec<u32>, u64);
 
 impl Shared {
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Client>> {
-        self.neighbours.lock_unpoisoned()
+        self.local_peers.lock_unpoisoned()
     }
 
     /// Closes the gates of the extents for which `ends` is true, by region, index and generation. Does not wait: a
@@ -272,7 +272,7 @@ impl Shared {
         for client in self.lock().values_mut() {
             for (_, places) in client.places.extract_if(|right, _| ends(right)) {
                 for place in &places {
-                    client.slate.place(*place as usize).0.store(0, Ordering::SeqCst);
+                    client.counter_page.place(*place as usize).0.store(0, Ordering::SeqCst);
                 }
                 client.free.extend(places);
             }
@@ -290,7 +290,7 @@ impl Shared {
                 match token {
                     TOKEN_WAKER => {
                         self.waker.clear();
-                        // Without the new socket, neighbours use TCP.
+                        // Without the new socket, local peers use TCP.
                         let _ = listeners.bind(poller);
                     }
                     TOKEN_LISTENER => self.accept(poller, &listeners, &mut token_next),
@@ -298,59 +298,59 @@ impl Shared {
                 }
             }
         }
-        let mut neighbours = self.lock();
-        for client in neighbours.values() {
+        let mut local_peers = self.lock();
+        for client in local_peers.values() {
             client.shut_all();
         }
-        let neighbours: Vec<Client> = neighbours.drain().map(|(_, client)| client).collect();
-        // The memory may be freed when this returns, so wait a moment for neighbours that are inside.
+        let local_peers: Vec<Client> = local_peers.drain().map(|(_, client)| client).collect();
+        // The memory may be freed when this returns, so wait a moment for local peers that are inside.
         let until = clock::now() + CLOSE_MAX;
-        let left = neighbours.iter().filter(|client| client.wait_out(until)).count();
-        self.occupied.store(left < neighbours.len(), Ordering::SeqCst);
+        let left = local_peers.iter().filter(|client| client.wait_out(until)).count();
+        self.occupied.store(left < local_peers.len(), Ordering::SeqCst);
     }
 
     fn accept(&self, poller: &Poller, listeners: &Listeners, token_next: &mut u64) {
         while let Some(connection) = listeners.accept() {
             let heard = connection.credentials().is_ok_and(|who| self.policy.accepts_client(&who));
-            let mut neighbours = self.lock();
+            let mut local_peers = self.lock();
             if !heard {
                 continue;
             }
-            if neighbours.len() == NEIGHBOURS_MAX {
+            if local_peers.len() == LOCAL_PEERS_MAX {
                 // Any process on this host may connect without being granted anything. When the table is full, such a
                 // connection makes room for the next.
-                let idle = neighbours.iter().find(|(_, client)| client.places.is_empty()).map(|(token, _)| *token);
-                let Some(idle) = idle.and_then(|token| neighbours.remove(&token)) else { continue };
+                let idle = local_peers.iter().find(|(_, client)| client.places.is_empty()).map(|(token, _)| *token);
+                let Some(idle) = idle.and_then(|token| local_peers.remove(&token)) else { continue };
                 let _ = poller.remove(&idle.connection);
             }
-            let Ok(slate) = Slate::make() else { continue };
+            let Ok(counter_page) = CounterPage::make() else { continue };
             let Ok(word) = weft_sys::random::number() else { continue };
-            slate.word().store(word, Ordering::SeqCst);
+            counter_page.word().store(word, Ordering::SeqCst);
             let mut hello = Vec::with_capacity(HELLO_BYTES);
             hello.extend_from_slice(&MAGIC);
-            for number in [self.incarnation, word, slate.address()] {
+            for number in [self.incarnation, word, counter_page.address()] {
                 hello.extend_from_slice(&number.to_le_bytes());
             }
-            if connection.send(&hello, Some(slate.descriptor())).is_err()
+            if connection.send(&hello, Some(counter_page.descriptor())).is_err()
                 || poller.add(&connection, *token_next, Interest::READ).is_err()
             {
                 continue;
             }
             let client = Client {
                 connection,
-                slate: Arc::new(slate),
+                counter_page: Arc::new(counter_page),
                 gone: Arc::new(AtomicBool::new(false)),
                 places: HashMap::new(),
                 place_next: 0,
                 free: Vec::new(),
                 gate_next: 0,
             };
-            neighbours.insert(*token_next, client);
+            local_peers.insert(*token_next, client);
             *token_next += 1;
         }
     }
 
-    /// Answers one record of a neighbour; the end of its connection releases what it attached.
+    /// Answers one record of a local peer; the end of its connection releases what it attached.
     fn answer(&self, poller: &Poller, token: u64, ended: bool) {
         let mut record = [0u8; RECORD_BYTES_MAX];
         let received = match self.lock().get(&token) {
@@ -370,10 +370,10 @@ impl Shared {
         }
     }
 
-    /// Sends the answer to a request. Returns whether the neighbour took it.
+    /// Sends the answer to a request. Returns whether the local peer took it.
     fn answer_with(&self, token: u64, judged: Result<GrantedMemory, Refusal>) -> bool {
-        let mut neighbours = self.lock();
-        let Some(client) = neighbours.get_mut(&token) else { return false };
+        let mut local_peers = self.lock();
+        let Some(client) = local_peers.get_mut(&token) else { return false };
         let (answer, lent) = match judged.and_then(|given| self.attach(client, given)) {
             Ok(granted) => granted,
             Err(refusal) => {
@@ -384,15 +384,15 @@ impl Shared {
             }
         };
         // A descriptor may fail to go because too many are in flight. That is harmless, since all memory can also be
-        // reached another way. But a neighbour that does not read its answers is disconnected.
+        // reached another way. But a local peer that does not read its answers is disconnected.
         let handed = lent.is_some_and(|lent| client.connection.send(&answer, Some(lent.as_fd())).is_ok());
         handed || client.connection.send(&answer, None).is_ok()
     }
 
-    /// Assigns a place on the slate. Returns the answer, and the descriptor to send with it.
+    /// Assigns a place on the counter page. Returns the answer, and the descriptor to send with it.
     fn attach(&self, client: &mut Client, given: GrantedMemory) -> Result<(Vec<u8>, Option<OwnedFd>), Refusal> {
         let place = client.take_place()?;
-        let (gate, _) = client.slate.place(place as usize);
+        let (gate, _) = client.counter_page.place(place as usize);
         // Places are reused but gate numbers are not, so an old handle never fits a new buffer.
         client.gate_next = client.gate_next.wrapping_add(1).max(1);
         let number = client.gate_next;
@@ -437,14 +437,17 @@ impl Client {
 
     fn shut_all(&self) {
         for place in self.places.values().flatten() {
-            self.slate.place(*place as usize).0.store(0, Ordering::SeqCst);
+            self.counter_page.place(*place as usize).0.store(0, Ordering::SeqCst);
         }
     }
 
-    /// Waits until no neighbour is inside any place. Returns whether all have left.
+    /// Waits until no local peer is inside any place. Returns whether all have left.
     fn wait_out(&self, until: Instant) -> bool {
         let inside = || {
-            self.places.values().flatten().any(|place| self.slate.place(*place as usize).1.load(Ordering::SeqCst) > 0)
+            self.places
+                .values()
+                .flatten()
+                .any(|place| self.counter_page.place(*place as usize).1.load(Ordering::SeqCst) > 0)
         };
         while inside() && !self.connection.is_over() {
             if clock::now() >= until {

@@ -1,8 +1,8 @@
-//! Unmaps neighbours' memory once the right to it ends, even while the lane that uses it is idle.
+//! Unmaps local peers' memory once the right to it ends, even while the lane that uses it is idle.
 //!
 //! A lane notices at its next read that a buffer was taken back. But a lane may be idle for ever, and the machine
 //! cannot free memory that is mapped here, even after its owner unmaps it. So one thread of the endpoint checks gates
-//! and expiry a few times a second, only while anything is mapped, and learns at once when a neighbour's connection
+//! and expiry a few times a second, only while anything is mapped, and learns at once when a local peer's connection
 //! ends. The thread starts with the first mapping.
 
 use std::collections::HashMap;
@@ -18,7 +18,7 @@ use weft_sys::readiness::{Interest, Poller, Ready, Waker};
 use weft_sys::view::View;
 
 use crate::ipc::asking_for_access::Granted;
-use crate::ipc::mapped_buffers::{MappedBuffer, Neighbour};
+use crate::ipc::mapped_buffers::{LocalPeer, MappedBuffer};
 
 /// How often gates and expiry are checked while anything is mapped. No mapping outlives its right by more than this.
 const SWEEP_EVERY: Duration = Duration::from_millis(250);
@@ -27,7 +27,7 @@ const TOKEN_FIRST: u64 = 1;
 
 #[derive(Default)]
 struct Watched {
-    neighbours: HashMap<u64, Weak<Neighbour>>,
+    local_peers: HashMap<u64, Weak<LocalPeer>>,
     token_next: u64,
     thread: Option<JoinHandle<()>>,
 }
@@ -44,7 +44,7 @@ struct Shared {
 pub struct Watch(Arc<Shared>);
 
 impl Watch {
-    /// A watch without neighbours.
+    /// A watch without local peers.
     ///
     /// # Errors
     /// Out of descriptors.
@@ -59,27 +59,27 @@ impl Watch {
     /// not possible, since all memory can also be reached another way.
     pub fn map(
         &self,
-        neighbour: &Arc<Neighbour>,
+        local_peer: &Arc<LocalPeer>,
         granted: &Granted,
         descriptor: OwnedFd,
         tail: usize,
     ) -> Option<Arc<MappedBuffer>> {
         let length = usize::try_from(granted.length).ok()?.checked_add(tail)?;
         let view = View::take(descriptor, granted.offset, length).ok()?;
-        let shown = neighbour.show(view, granted.place, granted.gate, granted.expires_at_ms);
-        self.add(neighbour).is_ok().then_some(shown)
+        let shown = local_peer.show(view, granted.place, granted.gate, granted.expires_at_ms);
+        self.add(local_peer).is_ok().then_some(shown)
     }
 
-    /// Watches the mappings of a neighbour from now on. Call it after every new mapping.
+    /// Watches the mappings of a local peer from now on. Call it after every new mapping.
     ///
     /// # Errors
-    /// Out of threads or kernel memory, or closed: nothing of the neighbour may then be mapped.
-    pub fn add(&self, neighbour: &Arc<Neighbour>) -> io::Result<()> {
+    /// Out of threads or kernel memory, or closed: nothing of the local peer may then be mapped.
+    pub fn add(&self, local_peer: &Arc<LocalPeer>) -> io::Result<()> {
         let mut state = self.0.state.lock_unpoisoned();
         if self.0.closing.load(Ordering::SeqCst) {
             return Err(io::ErrorKind::NotConnected.into());
         }
-        if neighbour.is_watched.load(Ordering::Relaxed) {
+        if local_peer.is_watched.load(Ordering::Relaxed) {
             drop(state);
             // The thread may be asleep without a time-out, because nothing was mapped.
             self.0.waker.wake();
@@ -91,10 +91,10 @@ impl Watch {
             state.thread = Some(thread.spawn(move || shared.run())?);
         }
         let token = state.token_next;
-        self.0.poller.add(&neighbour.connection, token, Interest::NONE)?;
+        self.0.poller.add(&local_peer.connection, token, Interest::NONE)?;
         state.token_next += 1;
-        state.neighbours.insert(token, Arc::downgrade(neighbour));
-        neighbour.is_watched.store(true, Ordering::Relaxed);
+        state.local_peers.insert(token, Arc::downgrade(local_peer));
+        local_peer.is_watched.store(true, Ordering::Relaxed);
         drop(state);
         self.0.waker.wake();
         Ok(())
@@ -138,28 +138,28 @@ impl Shared {
         }
     }
 
-    /// A neighbour is gone: unmaps its memory.
+    /// A local peer is gone: unmaps its memory.
     fn ended(&self, token: u64) {
-        let neighbour = self.state.lock_unpoisoned().neighbours.remove(&token);
-        if let Some(neighbour) = neighbour.and_then(|neighbour| neighbour.upgrade()) {
-            neighbour.leave();
-            let _ = self.poller.remove(&neighbour.connection);
-            neighbour.sweep((self.now_ms)());
+        let local_peer = self.state.lock_unpoisoned().local_peers.remove(&token);
+        if let Some(local_peer) = local_peer.and_then(|local_peer| local_peer.upgrade()) {
+            local_peer.leave();
+            let _ = self.poller.remove(&local_peer.connection);
+            local_peer.sweep((self.now_ms)());
         }
     }
 
     /// Unmaps what has expired. Returns whether anything is still mapped.
     fn sweep(&self) -> bool {
-        let watched: Vec<(u64, Option<Arc<Neighbour>>)> = {
+        let watched: Vec<(u64, Option<Arc<LocalPeer>>)> = {
             let state = self.state.lock_unpoisoned();
-            state.neighbours.iter().map(|(token, neighbour)| (*token, neighbour.upgrade())).collect()
+            state.local_peers.iter().map(|(token, local_peer)| (*token, local_peer.upgrade())).collect()
         };
         let (mut mapped, now_ms) = (0, (self.now_ms)());
-        for (token, neighbour) in watched {
-            match neighbour {
-                Some(neighbour) => mapped += neighbour.sweep(now_ms),
+        for (token, local_peer) in watched {
+            match local_peer {
+                Some(local_peer) => mapped += local_peer.sweep(now_ms),
                 None => {
-                    self.state.lock_unpoisoned().neighbours.remove(&token);
+                    self.state.lock_unpoisoned().local_peers.remove(&token);
                 }
             }
         }

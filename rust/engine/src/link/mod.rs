@@ -348,15 +348,15 @@ impl Link {
 
     /// Takes a lane, and waits if all are in use.
     pub(crate) fn take(&self, deadline: Instant) -> Result<Box<CallerLane>, Failure> {
-        let has_room = |pool: &Pool| !pool.idle.is_empty() || pool.out < CALLER_LANES_MAX;
+        let has_space = |pool: &Pool| !pool.idle.is_empty() || pool.out < CALLER_LANES_MAX;
         let mut pool = self.pool.lock_unpoisoned();
         pool.queued += 1;
-        pool = wait_until(&self.freed, pool, deadline, |pool| self.is_closed() || has_room(pool));
+        pool = wait_until(&self.freed, pool, deadline, |pool| self.is_closed() || has_space(pool));
         pool.queued -= 1;
         if self.is_closed() {
             return Err(Failure::closed(&self.peer.name));
         }
-        if !has_room(&pool) {
+        if !has_space(&pool) {
             return Err(Failure::timed_out(&self.peer.name, "waiting for an idle lane"));
         }
         pool.out += 1;

@@ -9,9 +9,9 @@ pub struct Facts {
     pub same_machine: bool,
     /// Both belong to one user.
     pub same_user: bool,
-    /// This end serves neighbours, or is client-only and looks for them.
+    /// This end serves local peers, or is client-only and looks for them.
     pub answers_here: bool,
-    /// The other end serves neighbours.
+    /// The other end serves local peers.
     pub answers_there: bool,
 }
 

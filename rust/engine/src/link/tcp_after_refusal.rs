@@ -1,7 +1,7 @@
 //! Combines a faster lane, which does not reach everything, with a TCP connection for the rest.
 //!
 //! ```text
-//!            ┌── read of what is mapped here ──► the neighbour's memory
+//!            ┌── read of what is mapped here ──► the local peer's memory
 //! driver ────┤
 //!            └── everything else ──────────────► TCP, to its owner
 //! ```

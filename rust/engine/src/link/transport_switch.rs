@@ -22,7 +22,7 @@ use crate::progress::Command;
 use crate::{Endpoint, Failure};
 
 impl Endpoint {
-    /// Chooses for callers that do not: IPC to a neighbour, otherwise a queue pair, otherwise TCP; or `tcpx`, if that
+    /// Chooses for callers that do not: IPC to a local peer, otherwise a queue pair, otherwise TCP; or `tcpx`, if that
     /// was selected.
     pub(crate) fn choose_transport(&self, link: &Arc<Link>, deadline: Instant) {
         let facts = self.facts(link);

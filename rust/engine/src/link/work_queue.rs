@@ -146,7 +146,7 @@ pub struct LinkState {
     /// whether it lives.
     pub probe: bool,
     pause: Duration,
-    /// The peer has no room for notifications until this time; other messages go first.
+    /// The peer has no space for notifications until this time; other messages go first.
     pub full_until: Option<Instant>,
     full_pause: Duration,
     /// The link was closed, and lasts until its last messages are sent, or until this time.
@@ -210,7 +210,7 @@ impl LinkState {
         self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
-    /// Pauses notifications, because the peer has no room; longer each time.
+    /// Pauses notifications, because the peer has no space; longer each time.
     pub fn pause_notices(&mut self, now: Instant) {
         self.full_until = Some(now + self.full_pause);
         self.full_pause = (self.full_pause * 2).min(PAUSE_MAX);

@@ -98,7 +98,7 @@ impl Core {
                     && parts > 1
                     && (part > 0 || first.sequence.is_some())
                 {
-                    // The peer has reserved room for the other parts.
+                    // The peer has reserved space for the other parts.
                     let deadline = state.link.connect_deadline();
                     state.messages.push_back(OutgoingMessage::without_transfer(ControlMessage::Unfinished, deadline));
                 }

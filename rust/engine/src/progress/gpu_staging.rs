@@ -56,8 +56,8 @@ impl Core {
         let buffer = Staged::take()?;
         self.gpu.buffers.push(Arc::clone(&buffer));
         let length = usize::try_from(entry.piece.length).expect("a piece fits one request");
-        let room = buffer.room().part(0, length).expect("a piece fits one buffer");
-        let memory = std::mem::replace(&mut entry.piece.spans, SmallVec::from([room]));
+        let space = buffer.space().part(0, length).expect("a piece fits one buffer");
+        let memory = std::mem::replace(&mut entry.piece.spans, SmallVec::from([space]));
         if entry.direction == Direction::Write {
             let copying = buffer.gather(&memory)?;
             entry.staged = Some(Box::new(StagedPiece { buffer, memory }));

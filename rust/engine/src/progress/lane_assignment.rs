@@ -67,7 +67,7 @@ impl Core {
         self.links.entry(link.number).or_insert_with(|| LinkState::new(Arc::clone(link), data_lanes))
     }
 
-    /// Submits waiting work to lanes that have room, and connects lanes where they are missing.
+    /// Submits waiting work to lanes that have space, and connects lanes where they are missing.
     pub fn submit_waiting(&mut self, number: u64, now: Instant) {
         let Some(state) = self.links.get_mut(&number) else { return };
         if state.pause_until.is_some_and(|pause| now < pause) {
@@ -90,7 +90,7 @@ impl Core {
         self.submit_pieces(number);
     }
 
-    /// Submits the pieces that lanes have room for, those on a GPU by way of pinned buffers where a lane needs that.
+    /// Submits the pieces that lanes have space for, those on a GPU by way of pinned buffers where a lane needs that.
     fn submit_pieces(&mut self, number: u64) {
         self.submit_queued(number);
         while !self.gpu.waiting.is_empty() && self.stage_waiting() {
@@ -112,7 +112,7 @@ impl Core {
             let lane = (CONTROL_LANE + 1..state.slots.len())
                 .filter_map(|slot| match &state.slots[slot] {
                     Slot::Connected(connected)
-                        if connected.transport_number == transport_number && connected.has_room(length) =>
+                        if connected.transport_number == transport_number && connected.has_space(length) =>
                     {
                         Some((connected.bytes, slot))
                     }
@@ -323,7 +323,7 @@ impl Core {
                         requeue(state, parked);
                     }
                     Outcome::Refused(refusal) if refusal.code == Code::TooLarge => {
-                        // The connection's handle table is full; a new connection has room.
+                        // The connection's handle table is full; a new connection has space.
                         requeue(state, parked);
                         let peer = state.link.peer.name.clone();
                         self.lane_broke(number, slot, &TransportError::Closed { peer });
@@ -371,8 +371,8 @@ impl Core {
                 job.transfer.end(Status::Done(job.bytes));
             }
             After::Landed(line_key) => self.carry_out(self.matching.moved(&line_key, id)),
-            After::TooLarge(line_key, room) => {
-                let detail = format!("{} bytes were sent to a receive of {room}; post a larger one", job.bytes);
+            After::TooLarge(line_key, space) => {
+                let detail = format!("{} bytes were sent to a receive of {space}; post a larger one", job.bytes);
                 job.transfer.end(Status::Failed(Failure::new("too_large", &line_key.0.0, detail)));
                 self.carry_out(self.matching.undo_pair(&line_key, id, Gap::Send { touched: None }));
             }
@@ -387,7 +387,7 @@ fn token(number: u64, slot: usize) -> u64 {
 
 impl ConnectedLane {
     /// Whether it may take a piece of this size.
-    fn has_room(&self, bytes: u64) -> bool {
+    fn has_space(&self, bytes: u64) -> bool {
         self.pieces == 0 || (self.pieces < WINDOW_PIECES_MAX && self.bytes + bytes <= WINDOW_BYTES_MAX)
     }
 }

@@ -21,11 +21,11 @@ impl Core {
             self.carry_out(self.matching.undo_pair(&line_key, id, Gap::Send { touched: None }));
             return;
         }
-        let (length, room) = (send.span.len() as u64, credit.advert.size_bytes);
+        let (length, space) = (send.span.len() as u64, credit.advert.size_bytes);
         let job = |after| Job::new(Arc::clone(&send.transfer), &send.link, length, after);
-        if length > room {
+        if length > space {
             let inquiry = Inquiry::of(&credit.advert);
-            let (asked, after) = (inquiry.pieces.clone(), After::TooLarge(line_key, room));
+            let (asked, after) = (inquiry.pieces.clone(), After::TooLarge(line_key, space));
             let job = Job { inquiry: Some(inquiry), ..job(after) };
             self.start(job, &send.link, Direction::Read, asked);
             return;

@@ -52,7 +52,7 @@ pub enum After {
     End,
     /// The transfer is a send of this line. Its receiver is told when its turn comes; then the transfer ends.
     Landed(LineKey),
-    /// The transfer is a send of this line, and fails: its receive still exists, but has room for only this many bytes.
+    /// The transfer is a send of this line, and fails: its receive still exists, but has space for only this many bytes.
     TooLarge(LineKey, u64),
 }
 

@@ -90,7 +90,7 @@ impl Core {
                     }
                 }
             }
-            // The peer has no room for notifications. It did not take this one, so it may be repeated until its
+            // The peer has no space for notifications. It did not take this one, so it may be repeated until its
             // deadline, and later messages can go first.
             Outcome::Refused(refusal) if refusal.code == Code::Busy && state.starts_with_notice() => {
                 state.pause_notices(clock::now());

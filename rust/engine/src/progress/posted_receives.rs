@@ -14,7 +14,7 @@ pub struct PostedReceives(HashMap<PeerKey, usize>);
 
 impl PostedReceives {
     /// Whether one more may be posted to a peer.
-    pub fn has_room(&self, peer: &PeerKey) -> bool {
+    pub fn has_space(&self, peer: &PeerKey) -> bool {
         self.0.get(peer).is_none_or(|count| *count < POSTED_MAX)
     }
 

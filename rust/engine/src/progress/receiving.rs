@@ -1,9 +1,9 @@
 //! Posts receives, and ends them safely, although a peer may be writing to the buffer at any moment.
 //!
-//! The buffer is withdrawn before the transfer ends, so that only the caller uses it afterwards. But a neighbour copies
-//! into the buffer directly, and a neighbour that is stopped in the middle of a copy cannot be made to leave. It has
+//! The buffer is withdrawn before the transfer ends, so that only the caller uses it afterwards. But a local peer copies
+//! into the buffer directly, and a local peer that is stopped in the middle of a copy cannot be made to leave. It has
 //! [`LEAVE_MAX`] to finish. Then the transfer ends with an error that says so, and the memory stays mapped until the
-//! neighbour continues or ends.
+//! local peer continues or ends.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ impl Endpoint {
             return Err(Failure::argument("a receive buffer needs at least one byte"));
         }
         self.check_reached()?;
-        if !self.matching.has_room(&peer_key(link)) {
+        if !self.matching.has_space(&peer_key(link)) {
             let detail = format!("{POSTED_MAX} receives are already posted to it; wait for some before posting more");
             return Err(Failure { temporary: true, ..Failure::new("busy", &link.peer.name, detail) });
         }

@@ -25,7 +25,7 @@ use crate::range_checks::check;
 use crate::transfer_handle::{Status, Transfer};
 use crate::{Endpoint, Failure};
 
-/// Most adverts that a blocking call opens on its lane at once; neighbours allow fewer than any other peer.
+/// Most adverts that a blocking call opens on its lane at once; local peers allow fewer than any other peer.
 const ADVERTS_AT_ONCE_MAX: usize = 2048;
 
 impl Endpoint {

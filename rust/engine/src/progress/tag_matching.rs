@@ -1,7 +1,7 @@
 //! Matches sends with receives, and tracks each pair until the bytes have been received.
 //!
 //! A posted receive is announced to the sender as a *credit*. The n-th send with a tag uses the peer's n-th credit for
-//! that tag. Nothing is sent without a credit, so a receiver never gets more than it has room for. What if a credit
+//! that tag. Nothing is sent without a credit, so a receiver never gets more than it has space for. What if a credit
 //! arrives twice? Control messages are numbered, and repetitions are dropped before they get here.
 //!
 //! The sends with one tag to one peer form a *line*:
@@ -262,8 +262,8 @@ impl Matching {
     }
 
     /// Whether one more receive may be posted to a peer.
-    pub fn has_room(&self, peer: &PeerKey) -> bool {
-        self.lock().posted.has_room(peer)
+    pub fn has_space(&self, peer: &PeerKey) -> bool {
+        self.lock().posted.has_space(peer)
     }
 
     /// Adds a receive of this side.

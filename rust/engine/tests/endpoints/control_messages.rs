@@ -24,7 +24,7 @@ on_every_transport! {
     full_notification_queue_causes_back_pressure
     waiting_notifications_do_not_block_sends
     notification_times_out_if_queue_is_full
-    cancelled_notification_frees_its_room
+    cancelled_notification_frees_its_space
     oversized_notification_is_refused_locally
     receive_fails_early_if_peer_dies
     send_fails_early_if_peer_dies
@@ -88,10 +88,10 @@ fn cancelled_receive_gets_nothing(pair: Pair) {
 fn cancelled_receive_keeps_send_order(pair: Pair) {
     let (one, two) = ([1u8], [2u8]);
     for round in 0..100 {
-        let mut rooms = [[0u8]; 3];
-        let receive = |room: &mut [u8; 1]| pair.owner.receive(&pair.to_other, 9, Span::of(room), soon()).unwrap();
+        let mut spaces = [[0u8]; 3];
+        let receive = |space: &mut [u8; 1]| pair.owner.receive(&pair.to_other, 9, Span::of(space), soon()).unwrap();
         let send = |data: &[u8]| pair.other.send(&pair.to_owner, 9, Span::of_const(data), soon()).unwrap();
-        let [first, second, third] = &mut rooms;
+        let [first, second, third] = &mut spaces;
         let taken_back = receive(first);
         until(|| taken_back.poll() != Status::Queued);
         pair.owner.cancel(&taken_back);
@@ -106,7 +106,7 @@ fn cancelled_receive_keeps_send_order(pair: Pair) {
         }
         ended(&receives[1]);
         // The cancelled receive may have got the bytes first; then they are sent again to the next one.
-        let seen = if landed { &rooms[..2] } else { &rooms[1..] };
+        let seen = if landed { &spaces[..2] } else { &spaces[1..] };
         assert_eq!(seen, [[1], [2]], "round {round}");
     }
 }
@@ -124,7 +124,7 @@ fn random_cancellation_keeps_order_and_uniqueness(pair: Pair) {
     for round in 0..40u64 {
         let size = sizes[draw(if round % 8 == 0 { 4 } else { 3 })];
         let data: Vec<Vec<u8>> = (0..SENDS).map(|number| vec![u8::try_from(number).unwrap() + 1; size]).collect();
-        let mut rooms: Vec<Vec<u8>> = Vec::new();
+        let mut spaces: Vec<Vec<u8>> = Vec::new();
         let (mut sends, mut receives) = (Vec::new(), Vec::new());
         while sends.len() < SENDS || !sends.iter().all(|send: &Arc<Transfer>| send.has_ended()) {
             let waiting = receives.iter().filter(|receive: &&Arc<Transfer>| !receive.has_ended()).count();
@@ -134,9 +134,9 @@ fn random_cancellation_keeps_order_and_uniqueness(pair: Pair) {
                     sends.push(pair.other.send(&pair.to_owner, round, span, late()).unwrap());
                 }
                 0..5 if waiting < 6 => {
-                    rooms.push(vec![0; size]);
-                    let room = Span::of(rooms.last_mut().unwrap());
-                    receives.push(pair.owner.receive(&pair.to_other, round, room, late()).unwrap());
+                    spaces.push(vec![0; size]);
+                    let space = Span::of(spaces.last_mut().unwrap());
+                    receives.push(pair.owner.receive(&pair.to_other, round, space, late()).unwrap());
                 }
                 5 if !receives.is_empty() => pair.owner.cancel(&receives[draw(receives.len())]),
                 6 if !sends.is_empty() && draw(4) == 0 => pair.other.cancel(&sends[draw(sends.len())]),
@@ -145,10 +145,10 @@ fn random_cancellation_keeps_order_and_uniqueness(pair: Pair) {
         }
         receives.iter().for_each(|receive| pair.owner.cancel(receive));
         let mut arrived = Vec::new();
-        for (receive, room) in receives.iter().zip(&rooms) {
+        for (receive, space) in receives.iter().zip(&spaces) {
             if ended(receive) == Status::Done(size as u64) {
-                assert!(room.iter().all(|byte| *byte == room[0]), "round {round}: bytes of two sends in one receive");
-                arrived.push(usize::from(room[0]) - 1);
+                assert!(space.iter().all(|byte| *byte == space[0]), "round {round}: bytes of two sends in one receive");
+                arrived.push(usize::from(space[0]) - 1);
             }
         }
         assert!(arrived.is_sorted_by(|one, next| one < next), "round {round}: {arrived:?}");
@@ -164,40 +164,40 @@ fn random_cancellation_keeps_order_and_uniqueness(pair: Pair) {
 
 fn cancelled_send_frees_its_receive(pair: Pair) {
     let (large, small) = (pattern(64 << 20, 1), [7u8; 10]);
-    let mut room = vec![0; 64 << 20];
-    let receive = pair.owner.receive(&pair.to_other, 3, Span::of(&mut room), soon()).unwrap();
+    let mut space = vec![0; 64 << 20];
+    let receive = pair.owner.receive(&pair.to_other, 3, Span::of(&mut space), soon()).unwrap();
     let first = pair.other.send(&pair.to_owner, 3, Span::of_const(&large), soon()).unwrap();
     until(|| first.poll() != Status::Queued);
     pair.other.cancel(&first);
     if ended(&first) == Status::Cancelled {
         let next = pair.other.send(&pair.to_owner, 3, Span::of_const(&small), soon()).unwrap();
         assert_eq!((ended(&next), ended(&receive)), (Status::Done(10), Status::Done(10)));
-        assert_eq!(room[..10], small);
+        assert_eq!(space[..10], small);
     }
 }
 
 fn posted_receives_survive_a_link(pair: Pair) {
-    let mut room = [0; 3];
-    let receive = pair.owner.receive(&pair.to_other, 3, Span::of(&mut room), soon()).unwrap();
+    let mut space = [0; 3];
+    let receive = pair.owner.receive(&pair.to_other, 3, Span::of(&mut space), soon()).unwrap();
     // Once this is answered, the other side has the credit.
     assert_eq!(ended(&pair.owner.notify(&pair.to_other, b"", b"", soon()).unwrap()), Status::Done(0));
     pair.other.disconnect(&pair.to_owner);
     let again = pair.other.connect(pair.owner.address(), soon()).unwrap();
     let send = pair.other.send(&again, 3, Span::of_const(&[1, 2, 3]), soon()).unwrap();
     assert_eq!((ended(&send), ended(&receive)), (Status::Done(3), Status::Done(3)));
-    assert_eq!(room, [1, 2, 3]);
+    assert_eq!(space, [1, 2, 3]);
 }
 
 fn oversized_send_keeps_receive_order(pair: Pair) {
     let (large, one, two) = ([9u8; 10], [1u8], [2u8]);
-    let mut rooms = [[0u8; 5]; 2];
-    let [first, second] = &mut rooms;
-    let receives = [first, second].map(|room| pair.owner.receive(&pair.to_other, 4, Span::of(room), soon()).unwrap());
+    let mut spaces = [[0u8; 5]; 2];
+    let [first, second] = &mut spaces;
+    let receives = [first, second].map(|space| pair.owner.receive(&pair.to_other, 4, Span::of(space), soon()).unwrap());
     let send = |data: &[u8]| pair.other.send(&pair.to_owner, 4, Span::of_const(data), soon()).unwrap();
     assert_eq!(failed(&send(&large)), "too_large");
     assert_eq!([send(&one), send(&two)].map(|send| ended(&send)), [Status::Done(1), Status::Done(1)]);
     assert_eq!(receives.map(|receive| ended(&receive)), [Status::Done(1), Status::Done(1)]);
-    assert_eq!(rooms, [[1, 0, 0, 0, 0], [2, 0, 0, 0, 0]]);
+    assert_eq!(spaces, [[1, 0, 0, 0, 0], [2, 0, 0, 0, 0]]);
 }
 
 fn cancelled_receive_size_is_ignored(pair: Pair) {
@@ -219,18 +219,18 @@ fn cancelled_receive_size_is_ignored(pair: Pair) {
 fn too_many_receives_are_refused(pair: Pair) {
     // The peer learns of each receive, and of each cancellation, in a round trip of its own.
     let ended = |transfer: &Transfer| transfer.wait(late());
-    let (mut rooms, mut last) = (vec![[0u8]; POSTED_MAX], [0u8]);
+    let (mut spaces, mut last) = (vec![[0u8]; POSTED_MAX], [0u8]);
     let receives: Vec<_> = (0..)
-        .zip(&mut rooms)
-        .map(|(tag, room)| pair.owner.receive(&pair.to_other, tag, Span::of(room), late()).unwrap())
+        .zip(&mut spaces)
+        .map(|(tag, space)| pair.owner.receive(&pair.to_other, tag, Span::of(space), late()).unwrap())
         .collect();
-    let post = |tag, room: &mut [u8]| pair.owner.receive(&pair.to_other, tag, Span::of(room), late());
+    let post = |tag, space: &mut [u8]| pair.owner.receive(&pair.to_other, tag, Span::of(space), late());
     assert_eq!(post(0, &mut last).unwrap_err().code, "busy");
     let data = [7u8];
     let send = |tag| pair.other.send(&pair.to_owner, tag, Span::of_const(&data), late()).unwrap();
     assert_eq!(ended(&send(POSTED_MAX as u64 - 1)), Status::Done(1));
     assert_eq!(ended(&receives[POSTED_MAX - 1]), Status::Done(1));
-    // There is room for one more, and for all once they were cancelled.
+    // There is space for one more, and for all once they were cancelled.
     let next = post(POSTED_MAX as u64, &mut last).unwrap();
     assert_eq!((ended(&send(POSTED_MAX as u64)), ended(&next)), (Status::Done(1), Status::Done(1)));
     receives.iter().for_each(|receive| pair.owner.cancel(receive));
@@ -350,7 +350,7 @@ fn notification_times_out_if_queue_is_full(pair: Pair) {
     assert!(failure.code == "timed_out" && failure.detail.contains("notification queue is full"), "{failure:?}");
 }
 
-fn cancelled_notification_frees_its_room(pair: Pair) {
+fn cancelled_notification_frees_its_space(pair: Pair) {
     let large = vec![1; 64 << 20];
     let third = pair.other.connect(pair.owner.address(), soon()).unwrap();
     for round in 0..4 {
@@ -394,9 +394,9 @@ fn send_fails_early_if_peer_dies(pair: Pair) {
 }
 
 fn peer_stopped_in_a_receive_blocks_nothing(pair: Pair) {
-    let (mut room, mut memory, mut other) = ([0u8; 10], vec![7u8; 4096], vec![0u8; 4096]);
+    let (mut space, mut memory, mut other) = ([0u8; 10], vec![7u8; 4096], vec![0u8; 4096]);
     let deadline = Instant::now() + Duration::from_millis(300);
-    let receive = pair.owner.receive(&pair.to_other, 5, Span::of(&mut room), deadline).unwrap();
+    let receive = pair.owner.receive(&pair.to_other, 5, Span::of(&mut space), deadline).unwrap();
     let store = pair.owner.server().store();
     let (region, ..) = store.list().into_iter().next().expect("the receive's buffer is served");
     let extent = store.find(&region, 0).expect("it was listed");

@@ -65,7 +65,7 @@ impl World {
 }
 
 #[test]
-fn neighbour_extent_reads_from_memory_and_writes_over_tcp() {
+fn local_peer_extent_reads_from_memory_and_writes_over_tcp() {
     let world = World::new();
     let right = world.extent(0);
     let mut sent = pattern(BYTES, 7);
@@ -81,7 +81,7 @@ fn neighbour_extent_reads_from_memory_and_writes_over_tcp() {
 }
 
 #[test]
-fn posted_transfers_reach_neighbour_extents() {
+fn posted_transfers_reach_local_peer_extents() {
     let world = World::new();
     let (one, other) = (world.extent(0), world.extent(1));
     let mut sent = pattern(BYTES, 7);
@@ -99,7 +99,7 @@ fn posted_transfers_reach_neighbour_extents() {
 }
 
 #[test]
-fn neighbour_buffers_and_extents_work_together() {
+fn local_peer_buffers_and_extents_work_together() {
     let world = World::new();
     let mut memory = pattern(BYTES, 3);
     let (registration, buffer) = advertise(&world.node, &mut memory, true);
@@ -183,7 +183,7 @@ fn expired_grant_revokes_mapping() {
 }
 
 #[test]
-fn reads_fail_when_neighbour_ends() {
+fn reads_fail_when_local_peer_ends() {
     let world = World::new();
     let right = world.extent(0);
     let mut bytes = vec![0; 4096];

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use crate::world::*;
 use proptest::prelude::*;
 use weft_engine::{Direction, Status};
+use weft_sys::local_peer::Connection;
 use weft_sys::memory::{Span, Spans};
-use weft_sys::neighbour::Connection;
 use weft_transport::{ConnectOptions, Driven, Identity, Payload, Submission, TcpDriven};
 use weft_wire::{Advert, ControlMessage, Greeting, Header, Kind, encode_opening, grant_key};
 

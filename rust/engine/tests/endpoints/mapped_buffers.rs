@@ -1,4 +1,4 @@
-//! Memory that neighbours can map: it reads like any other, and is unmapped when the right to it ends.
+//! Memory that local peers can map: it reads like any other, and is unmapped when the right to it ends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,24 +1,24 @@
-//! Measures transfers between neighbours. A tool, not a test:
+//! Measures transfers between local peers. A tool, not a test:
 //! `cargo test --release -p weft-engine --test endpoints -- pace --ignored --nocapture`.
 //!
 //! It reads memory that Weft allocated (mapped here) and memory that was registered (copied by the kernel). Each is
 //! shown beside its lower bound: a plain copy within this process, and the kernel's copy alone. "Hot" reads the same
-//! place again and again; "walking" goes through 64 MiB on both sides. The four measurements alternate, so that their
+//! place again and again; "scanning" goes through 64 MiB on both sides. The four measurements alternate, so that their
 //! ratios hold even if the machine's speed changes.
 
 use std::time::Instant;
 
 use crate::world::*;
 use weft_engine::Direction;
+use weft_sys::local_peer::{Remote, read_memory};
 use weft_sys::memory::Span;
-use weft_sys::neighbour::{Remote, read_memory};
 
-const WALK_BYTES: usize = 64 << 20;
+const SCAN_BYTES: usize = 64 << 20;
 const ROUNDS: usize = 7;
 
-/// The median time of `count` calls in nanoseconds; each call gets its position in the walk.
+/// The median time of `count` calls in nanoseconds; each call gets its position in the scan.
 fn p50(count: usize, step: usize, hot: bool, mut call: impl FnMut(usize)) -> u64 {
-    let places = WALK_BYTES / step;
+    let places = SCAN_BYTES / step;
     let mut took: Vec<u64> = (0..count)
         .map(|index| {
             let at = if hot { 0 } else { index % places * step };
@@ -38,14 +38,14 @@ fn middle(mut samples: Vec<u64>) -> u64 {
 
 #[test]
 #[ignore = "a measurement"]
-fn show_neighbour_read_latency() {
+fn show_local_peer_read_latency() {
     let pair = pair_with(true);
-    let mut registered = pattern(WALK_BYTES, 1);
+    let mut registered = pattern(SCAN_BYTES, 1);
     let (registration, by_kernel) = advertise(&pair.owner, &mut registered, true);
-    let allocated = pair.owner.allocate(WALK_BYTES).unwrap();
+    let allocated = pair.owner.allocate(SCAN_BYTES).unwrap();
     allocated.span().copy_from(&registered);
     let (lent, mapped) = advertise_span(&pair.owner, allocated.span(), true);
-    let mut target = vec![1; WALK_BYTES];
+    let mut target = vec![1; SCAN_BYTES];
     let whole = Span::of(&mut target);
     let own = i32::try_from(std::process::id()).unwrap();
     let source = Span::of_const(&registered);

@@ -71,9 +71,9 @@ fn closing_a_link_fails_only_its_transfers() {
 #[test]
 fn cancelled_send_frees_receive_for_other_links() {
     let (pair, second) = pair_and_second();
-    let (large, small, mut room) = (pattern(64 << 20, 1), [7u8; 10], vec![0; 64 << 20]);
+    let (large, small, mut space) = (pattern(64 << 20, 1), [7u8; 10], vec![0; 64 << 20]);
     for round in 0..5 {
-        let receive = pair.owner.receive(&pair.to_other, 3, Span::of(&mut room), soon()).unwrap();
+        let receive = pair.owner.receive(&pair.to_other, 3, Span::of(&mut space), soon()).unwrap();
         let mut rest = [0u8];
         let behind = pair.owner.receive(&pair.to_other, 3, Span::of(&mut rest), soon()).unwrap();
         let first = pair.other.send(&pair.to_owner, 3, Span::of_const(&large), soon()).unwrap();
@@ -88,7 +88,7 @@ fn cancelled_send_frees_receive_for_other_links() {
             [&small[..], &small[..1]].map(|data| pair.other.send(&second, 3, Span::of_const(data), soon()).unwrap());
         assert_eq!(sends.map(|send| ended(&send)), [Status::Done(10), Status::Done(1)], "round {round}");
         assert_eq!([receive, behind].map(|one| ended(&one)), [Status::Done(10), Status::Done(1)], "round {round}");
-        assert_eq!((&room[..10], rest), (&small[..], [7]));
+        assert_eq!((&space[..10], rest), (&small[..], [7]));
     }
 }
 
@@ -96,23 +96,23 @@ fn cancelled_send_frees_receive_for_other_links() {
 fn closed_link_withdraws_its_receives() {
     const POSTED_MAX: usize = 1024;
     // Each receive and each withdrawal is a round trip, which takes ten milliseconds on a busy machine.
-    const PATIENCE: Duration = Duration::from_secs(120);
-    let (pair, late) = (patient_pair(PATIENCE), || Instant::now() + PATIENCE);
+    const TIMEOUT: Duration = Duration::from_secs(120);
+    let (pair, late) = (patient_pair(TIMEOUT), || Instant::now() + TIMEOUT);
     for round in 0..4 {
         let link = pair.other.connect(pair.owner.address(), soon()).unwrap();
         let back = pair.owner.accept(soon()).unwrap().expect("it connected");
-        let mut rooms = vec![[0u8]; POSTED_MAX];
+        let mut spaces = vec![[0u8]; POSTED_MAX];
         let receives: Vec<_> = (100..)
-            .zip(&mut rooms)
-            .map(|(tag, room)| pair.other.receive(&link, tag, Span::of(room), late()).unwrap())
+            .zip(&mut spaces)
+            .map(|(tag, space)| pair.other.receive(&link, tag, Span::of(space), late()).unwrap())
             .collect();
         assert_eq!(pair.other.notify(&link, b"posted", b"", late()).unwrap().wait(late()), Status::Done(0));
         pair.other.disconnect(&link);
         assert!(receives.iter().all(|receive| failed(receive) == "closed"), "round {round}");
         pair.owner.disconnect(&back);
     }
-    let mut room = [0u8];
-    let receive = pair.other.receive(&pair.to_owner, 1, Span::of(&mut room), late()).unwrap();
+    let mut space = [0u8];
+    let receive = pair.other.receive(&pair.to_owner, 1, Span::of(&mut space), late()).unwrap();
     let send = pair.owner.send(&pair.to_other, 1, Span::of_const(&[9]), late()).unwrap();
     assert_eq!((send.wait(late()), ended(&receive)), (Status::Done(1), Status::Done(1)));
 }

@@ -270,7 +270,7 @@ fn large_write_sends_an_inquiry_first() {
     assert_eq!(reads() - before, 4, "reads need no inquiry: a failed one affects only the caller's memory");
 }
 
-/// Memory that neighbours map is read and written without the kernel. After a refusal they can no longer access it.
+/// Memory that local peers map is read and written without the kernel. After a refusal they can no longer access it.
 #[test]
 fn withdrawn_mapped_advert_writes_nothing() {
     let pair = pair_with(true);
@@ -310,10 +310,10 @@ fn blocking_vector_may_exceed_open_adverts() {
         let advert = |index: usize| {
             Arc::new(pair.owner.advertise(registration, index as u64, 1, false, Duration::from_secs(600)).unwrap())
         };
-        let mut room = vec![0u8; ADVERTS];
+        let mut space = vec![0u8; ADVERTS];
         let parts: Vec<Part> =
-            room.chunks_mut(1).enumerate().map(|(index, byte)| part(&advert(index), 0, byte)).collect();
+            space.chunks_mut(1).enumerate().map(|(index, byte)| part(&advert(index), 0, byte)).collect();
         assert_eq!(pair.other.move_now(&pair.to_owner, Direction::Read, &parts, late()).unwrap(), ADVERTS as u64);
-        assert!(room == memory);
+        assert!(space == memory);
     }
 }

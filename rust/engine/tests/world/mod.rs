@@ -2,7 +2,7 @@
 #![allow(dead_code, reason = "each test file uses its own part")]
 
 #[allow(unused_macros, reason = "each test file uses its own part")]
-/// Runs each test with two endpoints connected over TCP, over TCP with TLS, as neighbours, and with RDMA.
+/// Runs each test with two endpoints connected over TCP, over TCP with TLS, as local peers, and with RDMA.
 macro_rules! on_every_transport {
     ($($name:ident)*) => {
         mod tcp {
@@ -179,7 +179,7 @@ pub fn pair_by_rdma() -> Pair {
     pair_of(owner, other)
 }
 
-/// Two endpoints that are neighbours if `ipc` is set.
+/// Two endpoints that are local peers if `ipc` is set.
 pub fn pair_with(ipc: bool) -> Pair {
     pair_of(endpoint_with("owner", 0, ipc), endpoint_with("other", 0, ipc))
 }

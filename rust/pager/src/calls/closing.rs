@@ -100,7 +100,7 @@ impl Pager {
         let alone = self.gate.close(deadline);
         self.target.stop();
         if let Some(local) = self.target.local() {
-            // Faults that wait for room end now.
+            // Faults that wait for capacity end now.
             local.budget.exceed(u64::MAX);
             local.budget.wake_evictor();
         }

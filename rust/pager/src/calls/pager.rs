@@ -355,7 +355,7 @@ impl Pager {
             let may_be_passing = self.target.method() == Some(EvictionMethod::Copy)
                 && tries < RECLAIM_TRIES
                 && blocks_of(first, end).any(|(block, pages)| self.target.share().bits(block) & pages != 0);
-            if left == end - first || !may_be_passing && !evictor.await_room() {
+            if left == end - first || !may_be_passing && !evictor.await_capacity() {
                 return Ok(left * PAGE_BYTES);
             }
         }

@@ -90,7 +90,7 @@ impl Pager {
             }
             let restorer = restorer.get_or_insert_with(Restorer::default);
             let restored = restorer.restore(&self.target, start, start + count, false);
-            self.target.give_room_back(pages);
+            self.target.release_capacity(pages);
             restored.map_err(|error| unavailable(&self.target, start, &error))?;
         }
         Ok(())
@@ -173,7 +173,7 @@ impl Fetch<'_> {
         loop {
             while let Some(index) = self.posted.iter().position(Option::is_none)
                 && let Some(&batch) = batches.peek()
-                && self.take_room(batch, deadline)?
+                && self.take_capacity(batch, deadline)?
             {
                 self.posted[index] = Some((batch, self.target.begin_fetch(batch.first, batch.count)));
                 let (page, count, into) = (batch.first, batch.count, self.lane.landing(index, batch.count));
@@ -191,8 +191,8 @@ impl Fetch<'_> {
         }
     }
 
-    /// Takes room in local memory for a batch. `false`: complete an earlier one first.
-    fn take_room(&self, batch: Run, deadline: Instant) -> Result<bool, PagerError> {
+    /// Takes capacity in local memory for a batch. `false`: complete an earlier one first.
+    fn take_capacity(&self, batch: Run, deadline: Instant) -> Result<bool, PagerError> {
         let Some(local) = self.target.local() else { return Ok(true) };
         let is_alone = self.lane.reader.outstanding() == 0;
         if is_alone && !local.budget.take(batch.count.into(), deadline) {

@@ -85,8 +85,8 @@ impl Pager {
                     return Err(PagerError::TimedOut { what: "evicting pages from local memory" });
                 }
                 let written = self.write_pages(at, &rest[..len], landing.span());
-                // Each page took its own room when it arrived.
-                self.target.give_room_back((len / PAGE) as u32);
+                // Each page took its own capacity when it arrived.
+                self.target.release_capacity((len / PAGE) as u32);
                 written?;
                 len
             };

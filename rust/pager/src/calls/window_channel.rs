@@ -45,9 +45,9 @@ impl Pager {
         {
             // Under these locks a page moves only from the tier into the window, so the tier is looked at first.
             let (_window, in_flight) = (self.target.addresses(), self.target.in_flight());
-            let (mut room, mut content) = ([0; COMPRESSED_BYTES_MAX], [0; PAGE]);
+            let (mut buffer, mut content) = ([0; COMPRESSED_BYTES_MAX], [0; PAGE]);
             for (index, page) in (0..).zip(run.pages()) {
-                if let Some(copied) = self.target.tier().and_then(|tier| tier.copy(page, &mut room)) {
+                if let Some(copied) = self.target.tier().and_then(|tier| tier.copy(page, &mut buffer)) {
                     decompress_own(copied.bytes, &mut content);
                     page_of(index).copy_from(&content);
                     compressed |= 1 << index;

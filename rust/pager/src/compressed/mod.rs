@@ -18,7 +18,7 @@
 //! * What if the program drops or unmaps a page? The tier forgets it. What if it moves one? The tier knows no addresses.
 //! * What about pinned and locked pages? They do not leave the window.
 //! * What about pages that are in use? Those that come back soon stay in the window for a while; see [`refaults`].
-//! * What if no lender takes pages? The tier grows beyond the size that it should have, until little plain memory is left.
+//! * What if no lender takes pages? The tier grows beyond the size that it should have, until little uncompressed memory is left.
 //!   After that, pages stay in the window, which exceeds its budget.
 
 mod incompressible;

@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 
 use weft_paging::residency::BLOCK_PAGES;
 
-/// A page is in use if fewer than this part of the plain pages left after it. With all of them, a sort waits half as often
+/// A page is in use if fewer than this part of the uncompressed pages left after it. With all of them, a sort waits half as often
 /// again, because pages stay that came back by chance.
 const SOON_PART: u64 = 4;
-/// A generation lasts until the plain pages have been replaced so many times, and a page stays for one or two generations.
+/// A generation lasts until the uncompressed pages have been replaced so many times, and a page stays for one or two generations.
 /// With 12, Redis gains nothing more, and a sort keeps what it is done with.
 const GENERATION_TURNS: u64 = 4;
-/// At least this part of the plain pages is left to those that come and go.
+/// At least this part of the uncompressed pages is left to those that come and go.
 const PASSING_PART: u64 = 7;
 
 /// The faults over which the rates of short distances are averaged.
@@ -77,30 +77,30 @@ pub(crate) struct Refaults {
 }
 
 impl Refaults {
-    /// A fault needs a page that `distance` pages have followed out of the window, which has room for `plain_pages`.
-    pub fn note(&mut self, page: u64, distance: u64, plain_pages: u64) {
+    /// A fault needs a page that `distance` pages have followed out of the window, which has capacity for `uncompressed_pages`.
+    pub fn note(&mut self, page: u64, distance: u64, uncompressed_pages: u64) {
         let (block, bit) = ((page / BLOCK_PAGES) as u32, 1 << (page % BLOCK_PAGES));
-        let is_soon = distance < plain_pages / SOON_PART;
+        let is_soon = distance < uncompressed_pages / SOON_PART;
         self.predictor.note(block, bit, is_soon);
-        let has_room = self.newer.pages + self.older.pages < plain_pages - plain_pages / PASSING_PART;
-        if is_soon && has_room && self.predictor.is_predictive() {
+        let has_capacity = self.newer.pages + self.older.pages < uncompressed_pages - uncompressed_pages / PASSING_PART;
+        if is_soon && has_capacity && self.predictor.is_predictive() {
             *self.newer.blocks.entry(block).or_default() |= bit;
             self.newer.pages += 1;
         }
     }
 
     /// The pages of a block that stay `now`.
-    pub fn staying(&mut self, block: u32, now: u32, plain_pages: u64) -> u64 {
-        let generation = plain_pages.saturating_mul(GENERATION_TURNS).min(u64::from(u32::MAX / 2));
+    pub fn staying(&mut self, block: u32, now: u32, uncompressed_pages: u64) -> u64 {
+        let generation = uncompressed_pages.saturating_mul(GENERATION_TURNS).min(u64::from(u32::MAX / 2));
         if u64::from(now.wrapping_sub(self.began)) > generation {
             (self.older, self.began) = (std::mem::take(&mut self.newer), now);
         }
         [&self.newer, &self.older].iter().filter_map(|each| each.blocks.get(&block)).fold(0, |all, bits| all | bits)
     }
 
-    /// Whether more than half of the `plain_pages` stay.
-    pub fn is_crowded(&self, plain_pages: u64) -> bool {
-        self.newer.pages + self.older.pages > plain_pages / 2
+    /// Whether more than half of the `uncompressed_pages` stay.
+    pub fn is_crowded(&self, uncompressed_pages: u64) -> bool {
+        self.newer.pages + self.older.pages > uncompressed_pages / 2
     }
 
     /// Lets all pages leave again. Returns whether any had to stay.

@@ -1,4 +1,4 @@
-//! The compressed pages of one window: which there are, which came first, and how much room they may take.
+//! The compressed pages of one window: which there are, which came first, and how much capacity they may take.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use weft_paging::tier_size::TierSize;
 use crate::compressed::incompressible::Incompressible;
 use crate::compressed::records::{Entry, Record, Records};
 use crate::compressed::refaults::Refaults;
-use crate::residency::free_room::Budget;
-use weft_page_io::codec::CopyRoom;
+use crate::residency::budget::Budget;
+use weft_page_io::codec::CopyBuffer;
 use weft_page_io::size_classes::SizeClasses;
 use weft_paging::page_bits::{bits_of, first_of};
 
 /// What the tables take for each compressed page, roughly.
 const RECORD_BYTES: u64 = 24;
-/// This part of the budget stays plain in any case, and at least 4 MiB: room for all that the fault threads fetch at a time.
-const PLAIN_PART_MIN: u64 = 8;
-const PLAIN_PAGES_MIN: u64 = 1024;
+/// This part of the budget stays uncompressed in any case, and at least 4 MiB: capacity for all that the fault threads fetch at a time.
+const UNCOMPRESSED_PART_MIN: u64 = 8;
+const UNCOMPRESSED_PAGES_MIN: u64 = 1024;
 /// The queue is cleared of groups without pages when it has doubled, and is at least this long.
 const QUEUE_GROUPS_MIN: usize = 1024;
 
@@ -133,15 +133,15 @@ impl Tier {
     }
 
     /// Copies a compressed page.
-    pub fn copy<'a>(&self, page: u64, room: &'a mut CopyRoom) -> Option<Copied<'a>> {
+    pub fn copy<'a>(&self, page: u64, buffer: &'a mut CopyBuffer) -> Option<Copied<'a>> {
         let Entry { slot, len, is_changed } = self.entry(page)?;
-        let bytes = &mut room[..len.into()];
+        let bytes = &mut buffer[..len.into()];
         self.memory.copy(slot, bytes);
         Some(Copied { bytes, is_changed })
     }
 
     /// Whether more pages fit after the `pending` ones, with a budget of `limit` pages.
-    pub fn has_room(&self, pending: u64, limit: u64) -> bool {
+    pub fn has_capacity(&self, pending: u64, limit: u64) -> bool {
         self.used_pages() + self.incompressible.count() + pending < ceiling(limit)
     }
 
@@ -464,7 +464,7 @@ impl Tier {
 
 /// The most pages of a budget of `limit` that a tier takes.
 fn ceiling(limit: u64) -> u64 {
-    limit.saturating_sub((limit / PLAIN_PART_MIN).max(PLAIN_PAGES_MIN))
+    limit.saturating_sub((limit / UNCOMPRESSED_PART_MIN).max(UNCOMPRESSED_PAGES_MIN))
 }
 
 /// The same pages, ascending, with each block once.

@@ -1,7 +1,7 @@
 //! The event loop that drives a [`FaultTable`]. Windows and guests each run it over their own memory.
 //!
 //! One turn waits for an event, reads all pending faults, sends their reads with one write for each lender, and installs
-//! whatever has arrived. It never blocks on a lender or on room in the budget, and it never takes a lock of the program,
+//! whatever has arrived. It never blocks on a lender or on capacity in the budget, and it never takes a lock of the program,
 //! least of all Python's.
 //!
 //! * What if a lender is slow? Only its own reads wait. The table keeps their deadlines, even if the channel does not.

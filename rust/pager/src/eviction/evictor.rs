@@ -143,7 +143,7 @@ impl Evictor {
                 has_released = true;
             }
             let wanted = local.budget.excess();
-            let (tried, had_room) = (self.pages_tried(local), self.has_room());
+            let (tried, had_capacity) = (self.pages_tried(local), self.has_capacity());
             let evicted = self.evict(&mut || Some((local.policy.lock_unpoisoned().next()?, u64::MAX)), wanted);
             if let (Err(error), false) = (&evicted, has_failed) {
                 has_failed = true;
@@ -156,7 +156,7 @@ impl Evictor {
             let has_progressed = wanted == 0 || has_released || has_repacked || self.pages_tried(local) > tried;
             if has_progressed
                 || left == 0 && local.tier().is_some_and(|mut tier| tier.forget_use())
-                || left < wanted && (self.await_room() || !had_room && self.has_room())
+                || left < wanted && (self.await_capacity() || !had_capacity && self.has_capacity())
                 || left > 0
             {
                 local.budget.enforce();
@@ -178,8 +178,8 @@ impl Evictor {
         }
     }
 
-    /// Whether the lenders have room for modified pages.
-    fn has_room(&self) -> bool {
+    /// Whether the lenders have capacity for modified pages.
+    fn has_capacity(&self) -> bool {
         let local = self.target.local().expect("only windows with local memory evict");
         local.before_flush(|| self.sink.lock_unpoisoned()).as_ref().is_some_and(|sink| sink.takes_pages())
     }
@@ -203,8 +203,8 @@ impl Evictor {
     }
 
     /// Whether more pages can enter the tier after the `pending` ones.
-    pub(super) fn tier_has_room(&self, local: &LocalMemory, pending: u64) -> bool {
-        self.uses_tier && local.tier().is_some_and(|tier| tier.has_room(pending, local.budget.limit()))
+    pub(super) fn tier_has_capacity(&self, local: &LocalMemory, pending: u64) -> bool {
+        self.uses_tier && local.tier().is_some_and(|tier| tier.has_capacity(pending, local.budget.limit()))
     }
 
     /// Whether compressing `pages` of a block costs less than leaving them to their lenders.
@@ -220,9 +220,9 @@ impl Evictor {
         }
     }
 
-    /// If changed pages had to stay for want of room, waits for it a moment. Returns whether they may leave now.
-    pub fn await_room(&self) -> bool {
-        self.sink.lock_unpoisoned().as_ref().is_some_and(|sink| sink.await_room())
+    /// If changed pages had to stay for want of capacity, waits for it a moment. Returns whether they may leave now.
+    pub fn await_capacity(&self) -> bool {
+        self.sink.lock_unpoisoned().as_ref().is_some_and(|sink| sink.await_capacity())
     }
 
     /// Drops pages of a read-only window; returns how many. Their home nodes have the same content for ever.
@@ -241,7 +241,7 @@ impl Evictor {
                 continue;
             }
             let events = self.target.counters().events.get();
-            let enters = self.tier_has_room(local, 0) && self.tier_admits(local, block, pages, 0);
+            let enters = self.tier_has_capacity(local, 0) && self.tier_admits(local, block, pages, 0);
             let mut entering = enters.then(|| self.spare_buffers.borrow_mut().pop().unwrap_or_default());
             if let Some(entering) = &mut entering {
                 entering.read_from_window(&self.target, local, block, pages);

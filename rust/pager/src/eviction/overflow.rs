@@ -34,7 +34,7 @@ impl Overflow {
             return u64::MAX;
         }
         if used < reported_from {
-            // A fault may need the room of a whole batch.
+            // A fault may need the capacity of a whole batch.
             return reported_from - used + u64::from(RUN_PAGES_MAX);
         }
         self.has_reported = true;

@@ -1,6 +1,6 @@
 //! How much is sent home at a time: what the connections carry in a tenth of a second.
 //!
-//! Nothing else can leave meanwhile, and the room of these pages is not free yet. So this is how long a fault may wait
+//! Nothing else can leave meanwhile, and the capacity of these pages is not free yet. So this is how long a fault may wait
 //! behind them.
 
 use std::time::Duration;

@@ -37,8 +37,8 @@ struct Round<'a> {
     staging: &'a Arc<Staging>,
     /// Whether lenders take modified pages now.
     sends: bool,
-    /// Whether they are short of room, so that modified pages must be compressed, whatever that costs.
-    is_short_of_room: bool,
+    /// Whether they are short of capacity, so that modified pages must be compressed, whatever that costs.
+    is_short_of_capacity: bool,
     /// Whether modified pages may enter the compressed tier.
     compresses_changes: bool,
     /// Whether lenders may take them later, so that blocks with pages that stayed are tried again.
@@ -69,9 +69,9 @@ impl Evictor {
     ) -> io::Result<u64> {
         let mut sink = local.before_flush(|| self.sink.lock_unpoisoned());
         let mut round = Round::begin(local, staging, sink.as_ref());
-        let room = sink.as_ref().filter(|_| round.sends).map_or(u64::MAX, |sink| sink.room_pages());
+        let capacity = sink.as_ref().filter(|_| round.sends).map_or(u64::MAX, |sink| sink.capacity_pages());
         let (began, mut result, mut written) = (clock::now(), Ok(()), Batch::default());
-        for _ in 0..(room / BATCH_PAGES).clamp(1, BATCHES_MAX) {
+        for _ in 0..(capacity / BATCH_PAGES).clamp(1, BATCHES_MAX) {
             let (before, mut batch) = (round.taken, Batch::default());
             let wanted = (pages_wanted - before).min(self.pace.get().bytes() / PAGE_BYTES);
             // What left the window before an error still has to arrive.
@@ -134,13 +134,13 @@ impl Evictor {
             blocks += 1;
             let mut victim = Victim { block, pages: here, known: 0, unwritten: 0, sums: [0; BLOCK_PAGES as usize] };
             self.compare(local, &mut victim, &tracked)?;
-            let fits = self.tier_has_room(local, compressing);
+            let fits = self.tier_has_capacity(local, compressing);
             let takes_changes = round.sends || round.compresses_changes && fits;
             // The policy has forgotten the block, and the cause of a failure may pass.
             let left =
                 self.take_out(local, round.staging, &victim, takes_changes).inspect_err(|_| round.later.push(block))?;
             if round.retries && self.target.share().bits(block) != 0 {
-                // Some pages are pinned for now, have just arrived, or wait for room.
+                // Some pages are pinned for now, have just arrived, or wait for capacity.
                 round.later.push(block);
             }
             if takes_changes && left.pages != 0 {
@@ -149,7 +149,7 @@ impl Evictor {
             round.taken += u64::from(left.pages.count_ones());
             staged.push(block);
             let pages = if round.compresses_changes { left.pages } else { left.pages & !left.changed };
-            let must = round.is_short_of_room && pages & left.changed != 0;
+            let must = round.is_short_of_capacity && pages & left.changed != 0;
             if fits && pages != 0 && (must || self.tier_admits(local, block, pages, left.changed)) {
                 let entering = self.spare_buffers.borrow_mut().pop().unwrap_or_default();
                 self.compressors.post(Compression::new(entering, round.staging, left, pages, !round.sends));
@@ -222,13 +222,13 @@ impl<'a> Round<'a> {
             tier.changed_pages() + tier.incompressible().count() > 0
         });
         if let Some(sink) = sink.filter(|_| !sends && has_changes) {
-            sink.ask_for_room();
+            sink.ask_for_capacity();
         }
         Self {
             local,
             staging,
             sends,
-            is_short_of_room: !sends || sink.and_then(Sink::refusal).is_some(),
+            is_short_of_capacity: !sends || sink.and_then(Sink::refusal).is_some(),
             compresses_changes: sink.is_some() && local.tier().is_some_and(|tier| tier.takes_changes()),
             retries: sink.is_some(),
             later: Vec::new(),

@@ -42,8 +42,8 @@ impl Evictor {
         if let Some(sink) = sink.take_if(|_| !writes.is_empty()) {
             sink.private().inspect(|sink| sink.expect_write());
             drop(window);
-            let patience = self.target.fault_deadline();
-            self.writer.post(Write { sink, writes, patience, errors: Vec::new(), took: Duration::ZERO });
+            let timeout = self.target.fault_deadline();
+            self.writer.post(Write { sink, writes, timeout, errors: Vec::new(), took: Duration::ZERO });
             if in_background {
                 self.writer.wake();
             }

@@ -40,7 +40,7 @@ impl Evictor {
         self.release(local, &oldest.unwrap_or_default(), sink)
     }
 
-    /// Frees room on the lenders by compressing pages there, if it runs out. Returns whether there was work to do.
+    /// Frees capacity on the lenders by compressing pages there, if it runs out. Returns whether there was work to do.
     pub(super) fn repack(&self, local: &LocalMemory) -> bool {
         if self.refused_at.get().is_some_and(|refused| clock::since(refused) < WRITE_BACK_PAUSE)
             || local.compressed.is_none()
@@ -90,7 +90,7 @@ impl Evictor {
             return Ok(arrived);
         }
         let mut errors = Vec::new();
-        let arrived = outgoing.send_plain(|writes| {
+        let arrived = outgoing.send_uncompressed(|writes| {
             let arrived;
             (arrived, errors) = self.write(sink, writes);
             arrived

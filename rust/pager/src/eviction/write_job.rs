@@ -13,7 +13,7 @@ use crate::private_pages::sink::Sink;
 pub(super) struct Write {
     pub sink: Sink,
     pub writes: Vec<(u64, Span)>,
-    pub patience: Duration,
+    pub timeout: Duration,
     pub errors: Vec<FetchError>,
     pub took: Duration,
 }
@@ -21,7 +21,7 @@ pub(super) struct Write {
 impl Job for Write {
     fn run(&mut self) {
         let began = clock::now();
-        self.errors = self.sink.writer().write_unflushed(&self.writes, began + self.patience).err().unwrap_or_default();
+        self.errors = self.sink.writer().write_unflushed(&self.writes, began + self.timeout).err().unwrap_or_default();
         self.took = clock::since(began);
     }
 }

@@ -93,11 +93,11 @@ impl WindowFaults {
         }
     }
 
-    /// Runs `install` for `pages`, given as bits, if the budget has room for them now.
-    fn with_room(&mut self, pages: u64, install: impl FnOnce(&mut Self)) {
-        if pages != 0 && self.take_room(pages.count_ones(), Need::Optional) {
+    /// Runs `install` for `pages`, given as bits, if the budget has capacity for them now.
+    fn with_capacity(&mut self, pages: u64, install: impl FnOnce(&mut Self)) {
+        if pages != 0 && self.take_capacity(pages.count_ones(), Need::Optional) {
             install(self);
-            self.target.give_room_back(pages.count_ones());
+            self.target.release_capacity(pages.count_ones());
         }
     }
 
@@ -193,7 +193,7 @@ impl Memory for WindowFaults {
         } else {
             target.wake(fault.page);
         }
-        self.target.give_room_back(1);
+        self.target.release_capacity(1);
     }
 
     fn restore_ahead(&mut self, run: Run) -> Run {
@@ -203,7 +203,9 @@ impl Memory for WindowFaults {
         }
         // Pages that cannot be installed are left to their faults, which report the error.
         let compressed = self.target.tier().map_or(0, |tier| tier.bits(run.first, run.count));
-        self.with_room(compressed, |this| drop(this.restorer.restore(&this.target, run.first, run.pages().end, false)));
+        self.with_capacity(compressed, |this| {
+            drop(this.restorer.restore(&this.target, run.first, run.pages().end, false))
+        });
         if compressed | self.target.resident(run) == low_bits(run.count) {
             return Run { count: 0, ..run };
         }
@@ -240,7 +242,7 @@ impl Memory for WindowFaults {
         self.recovering.pop_front().or_else(|| self.across_lenders.as_mut()?.next_run())
     }
 
-    fn take_room(&mut self, pages: u32, need: Need) -> bool {
+    fn take_capacity(&mut self, pages: u32, need: Need) -> bool {
         let Some(local) = self.target.local() else { return true };
         match need {
             Need::Optional => return local.budget.try_take(pages.into()),

@@ -59,7 +59,7 @@ const SECTION_BYTES: u64 = 16 << 20;
 struct Progress {
     /// When it must end. A patient flush may take as long again after each part that arrived.
     deadline: Instant,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     pace: Pace,
     /// Ranges to give to the sink next, and their bytes.
     writes: Vec<(u64, Span)>,
@@ -96,15 +96,15 @@ impl Pager {
         self.flush_until(deadline, None)
     }
 
-    /// As [`Pager::flush`], but it goes on for as long as a part arrives within `patience`, however slow the link is.
+    /// As [`Pager::flush`], but it goes on for as long as a part arrives within `timeout`, however slow the link is.
     ///
     /// # Errors
     /// As [`Pager::flush`].
-    pub fn flush_patiently(&self, patience: Duration) -> Result<u64, PagerError> {
-        self.flush_until(clock::now() + patience, Some(patience))
+    pub fn flush_patiently(&self, timeout: Duration) -> Result<u64, PagerError> {
+        self.flush_until(clock::now() + timeout, Some(timeout))
     }
 
-    fn flush_until(&self, deadline: Instant, patience: Option<Duration>) -> Result<u64, PagerError> {
+    fn flush_until(&self, deadline: Instant, timeout: Option<Duration>) -> Result<u64, PagerError> {
         let _inside = self.gate.enter()?;
         // One flush at a time: this one would miss pages that another has taken and not yet sent.
         let _one = self.flushing.lock_unpoisoned();
@@ -118,7 +118,7 @@ impl Pager {
         let batch_bytes = if is_tracked { BATCH_BYTES_MAX } else { COPIED_BYTES_MAX };
         let pace = Pace::new(batch_bytes.min(self.fitting_bytes() / 4 / PAGE_BYTES * PAGE_BYTES));
         let mut progress =
-            Progress { deadline, patience, pace, writes: Vec::new(), bytes: 0, flushed: 0, failed: Vec::new() };
+            Progress { deadline, timeout, pace, writes: Vec::new(), bytes: 0, flushed: 0, failed: Vec::new() };
         let _flushing = Flushing::begin(&self.target);
         self.send_compressed(&mut progress)?;
         loop {
@@ -130,12 +130,12 @@ impl Pager {
             for (start, end) in written {
                 let mut offset = start;
                 while offset < end {
-                    let room = (progress.pace.bytes() - progress.bytes).min(end - offset);
+                    let capacity = (progress.pace.bytes() - progress.bytes).min(end - offset);
                     // The program has unmapped it since, so it can be neither read nor sent.
                     let Some((address, contiguous)) = self.target.addresses().address_of(offset) else {
                         break;
                     };
-                    let len = contiguous.min(room);
+                    let len = contiguous.min(capacity);
                     progress.writes.push((offset, span_at(address, len)));
                     progress.bytes += len;
                     offset += len;
@@ -225,7 +225,7 @@ impl Pager {
         for (start, end) in dirty.clone().iter() {
             for section in (start..end).step_by(SECTION_BYTES as usize) {
                 // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for
-                // room.
+                // capacity.
                 let _sink = self.sink.lock_unpoisoned();
                 let _exempt = local.exempt(Exempt::Flusher);
                 for page in section / PAGE_BYTES..end.min(section + SECTION_BYTES) / PAGE_BYTES {
@@ -321,7 +321,7 @@ impl Pager {
         if !progress.failed.is_empty() {
             writes = self.target.without(&writes, &progress.failed);
         }
-        // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for room.
+        // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for capacity.
         let local = self.target.local();
         if let Some(local) = local {
             local.let_evictor_pass();
@@ -360,7 +360,7 @@ impl Pager {
         }
         let Some(sink) = sink.as_mut().filter(|_| !writes.is_empty()) else {
             // Comparing gigabytes takes longer than a lender may.
-            progress.deadline = progress.patience.map_or(progress.deadline, |patience| clock::now() + patience);
+            progress.deadline = progress.timeout.map_or(progress.deadline, |timeout| clock::now() + timeout);
             return;
         };
         let came_home = self.write_part(sink.writer(), writes.clone(), progress);
@@ -391,7 +391,7 @@ impl Pager {
                 if writes.is_empty() { writes } else { self.write_part(sink.writer(), writes, progress) }
             };
             self.target
-                .write_back(blocks, &mut Outgoing::default(), |outgoing| outgoing.send_plain(send))
+                .write_back(blocks, &mut Outgoing::default(), |outgoing| outgoing.send_uncompressed(send))
                 .map_err(PagerError::system("map memory for compressed pages"))?;
         }
         Ok(())
@@ -409,7 +409,7 @@ impl Pager {
         progress.pace = progress.pace.after(clock::since(began));
         let came_home = match result {
             Ok(()) => {
-                progress.deadline = progress.patience.map_or(progress.deadline, |patience| clock::now() + patience);
+                progress.deadline = progress.timeout.map_or(progress.deadline, |timeout| clock::now() + timeout);
                 writes
             }
             Err(errors) => {

@@ -31,7 +31,7 @@ impl Pager {
         let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
         let suspects = self.target.pinned_writes().suspects();
         for block in suspects.chunk_by(|(page, _), (next, _)| page / BLOCK_PAGES == next / BLOCK_PAGES) {
-            // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for room.
+            // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for capacity.
             let _sink = self.sink.lock_unpoisoned();
             let _exempt = local.exempt(Exempt::Flusher);
             let first = block[0].0 / BLOCK_PAGES * BLOCK_PAGES;

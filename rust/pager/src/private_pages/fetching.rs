@@ -70,7 +70,7 @@ impl PageChannel for PrivateChannel {
 }
 
 impl PrivatePages {
-    /// Turns the reply to a part into its pages, if it is one of packed slots. `into` begins with the reply, and has room for
+    /// Turns the reply to a part into its pages, if it is one of packed slots. `into` begins with the reply, and has capacity for
     /// the pages.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Compresses pages that are on lenders uncompressed, once no more room is to be had there.
+//! Compresses pages that are on lenders uncompressed, once no more capacity is to be had there.
 //!
 //! Pages bypass the compressed tier while the link is faster than compression. Without this, they would fill the lenders
 //! several times as fast, and a program that fits only compressed would exceed its budget.
@@ -33,11 +33,11 @@ pub(crate) trait Repacked {
 }
 
 impl PrivateSink {
-    /// Frees room by compressing pages that were written uncompressed. Returns whether there was work to do; `None` if it failed.
+    /// Frees capacity by compressing pages that were written uncompressed. Returns whether there was work to do; `None` if it failed.
     pub(super) fn repack_some(&self, window: &dyn Repacked, deadline: Instant) -> Option<bool> {
-        let plain = self.0.slots.lock_unpoisoned().next_plain(STEP_PAGES);
-        let Some(&(first, _)) = plain.first() else { return Some(false) };
-        let repacked = self.repack_pages(&plain, window, deadline);
+        let uncompressed = self.0.slots.lock_unpoisoned().next_uncompressed(STEP_PAGES);
+        let Some(&(first, _)) = uncompressed.first() else { return Some(false) };
+        let repacked = self.repack_pages(&uncompressed, window, deadline);
         if repacked.is_none() {
             self.0.slots.lock_unpoisoned().repack_from(first);
         }
@@ -45,8 +45,8 @@ impl PrivateSink {
     }
 
     /// Repacks pages, each given with its slot.
-    fn repack_pages(&self, plain: &[(u64, u64)], window: &dyn Repacked, deadline: Instant) -> Option<()> {
-        let pages: Vec<u64> = plain.iter().map(|(page, _)| *page).collect();
+    fn repack_pages(&self, uncompressed: &[(u64, u64)], window: &dyn Repacked, deadline: Instant) -> Option<()> {
+        let pages: Vec<u64> = uncompressed.iter().map(|(page, _)| *page).collect();
         let runs: Vec<&[u64]> =
             pages.chunk_by(|one, next| one + 1 == *next).flat_map(|run| run.chunks(RUN_PAGES_MAX as usize)).collect();
         let memory = Mapping::missing(pages.len() * PAGE, true).ok()?;
@@ -71,6 +71,6 @@ impl PrivateSink {
         }
         let members: Vec<_> = packed.members().collect();
         let invalidate = || window.invalidate(runs.iter().map(|run| run[0]..run[0] + run.len() as u64).collect());
-        self.0.replace(&members, plain, invalidate, |stored| self.write_packed(&packed, stored, deadline)).ok()
+        self.0.replace(&members, uncompressed, invalidate, |stored| self.write_packed(&packed, stored, deadline)).ok()
     }
 }

@@ -117,7 +117,7 @@ impl Slots {
 
     /// Up to `most` pages that are stored uncompressed, each with its slot, and no more than there are
     /// free slots. Each is returned once, until [`repack_from`](Self::repack_from).
-    pub fn next_plain(&mut self, most: u64) -> Vec<(u64, u64)> {
+    pub fn next_uncompressed(&mut self, most: u64) -> Vec<(u64, u64)> {
         let (most, mut found) = (most.min(self.count_free()) as usize, Vec::new());
         while self.repacked_until < self.end && found.len() < most {
             let page = self.repacked_until as u64;

@@ -37,8 +37,8 @@ const NEARLY_FULL_PAGES: u64 = 4 * BATCH_PAGES;
 /// A place is half as large as all before it.
 const PLACE_PART: u64 = 2;
 /// How long the evictor waits for a place that a thread of this process makes. That thread may need a lock, such as Python's,
-/// of a thread whose fault waits for room.
-const PLACE_PATIENCE: Duration = Duration::from_secs(1);
+/// of a thread whose fault waits for capacity.
+const PLACE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long after a refusal a place is asked for again.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
 
@@ -134,25 +134,25 @@ impl PrivatePages {
     }
 
     /// Whether a batch of pages can be stored. Asks for another place while half of one is still free.
-    pub(crate) fn has_room(&self) -> bool {
-        let (room, count) = (self.room_pages(), self.slots.lock_unpoisoned().count());
-        if count > 0 && room < next_region_pages(count, PLACE_PART, BATCH_PAGES) / 2 {
+    pub(crate) fn has_capacity(&self) -> bool {
+        let (capacity, count) = (self.capacity_pages(), self.slots.lock_unpoisoned().count());
+        if count > 0 && capacity < next_region_pages(count, PLACE_PART, BATCH_PAGES) / 2 {
             self.ask();
         }
-        room >= BATCH_PAGES
+        capacity >= BATCH_PAGES
     }
 
     /// How many more pages can be stored.
-    pub(crate) fn room_pages(&self) -> u64 {
+    pub(crate) fn capacity_pages(&self) -> u64 {
         let slots = self.slots.lock_unpoisoned();
         // With a slot for each page of the window, there is always one for a page that has none.
         let is_complete = slots.count() >= slots.window_pages();
         if is_complete { u64::MAX } else { slots.count_free().saturating_sub(RESERVED_PAGES) }
     }
 
-    /// Whether the room lasts only for a few batches.
+    /// Whether the capacity lasts only for a few batches.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.room_pages() < NEARLY_FULL_PAGES
+        self.capacity_pages() < NEARLY_FULL_PAGES
     }
 
     /// Asks for another place, unless one was refused just now. Returns whether an answer is to be expected.
@@ -169,18 +169,18 @@ impl PrivatePages {
         !request.is_late
     }
 
-    /// Waits until there is room, or until the place that was asked for is late. Each is waited for only once.
-    pub(crate) fn await_room(&self) -> bool {
-        if self.has_room() || !self.ask() {
+    /// Waits until there is capacity, or until the place that was asked for is late. Each is waited for only once.
+    pub(crate) fn await_capacity(&self) -> bool {
+        if self.has_capacity() || !self.ask() {
             return false;
         }
         let request = self.request.lock_unpoisoned();
         let waits = |request: &mut Request| request.is_open && !request.is_closed;
-        let waited = self.answered.wait_timeout_while(request, PLACE_PATIENCE, waits);
+        let waited = self.answered.wait_timeout_while(request, PLACE_TIMEOUT, waits);
         let (mut request, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
         request.is_late = request.is_open;
         drop(request);
-        self.has_room()
+        self.has_capacity()
     }
 
     /// Where `page` is, and how many of the `most` pages from it on one request can fetch from there.
@@ -233,7 +233,7 @@ impl PrivatePages {
         write: impl FnOnce(&[(usize, u64)]) -> Result<(), Vec<FetchError>>,
     ) -> Result<(), Vec<FetchError>> {
         let mut slots = self.slots.lock_unpoisoned();
-        check_room(&slots, members.len()).inspect_err(|_| slots.end_write())?;
+        check_capacity(&slots, members.len()).inspect_err(|_| slots.end_write())?;
         let taken: Vec<u64> = members.iter().map(|pages| slots.take(pages, are_packed)).collect();
         slots.begin_write();
         let stored: Vec<_> = taken.iter().map(|slot| slots.find(*slot)).collect();
@@ -266,7 +266,7 @@ impl PrivatePages {
         write: impl FnOnce(&[(usize, u64)]) -> Result<(), Vec<FetchError>>,
     ) -> Result<(), Vec<FetchError>> {
         let mut slots = self.slots.lock_unpoisoned();
-        check_room(&slots, members.len())?;
+        check_capacity(&slots, members.len())?;
         let taken: Vec<u64> = members.iter().map(|_| slots.take_free(true)).collect();
         let stored: Vec<_> = taken.iter().map(|slot| slots.find(*slot)).collect();
         drop(slots);
@@ -295,7 +295,7 @@ impl PrivatePages {
 }
 
 /// Fails if `count` slots cannot be taken.
-fn check_room(slots: &Slots, count: usize) -> Result<(), Vec<FetchError>> {
+fn check_capacity(slots: &Slots, count: usize) -> Result<(), Vec<FetchError>> {
     if slots.count() >= slots.window_pages() || slots.count_free() >= count as u64 {
         return Ok(());
     }

@@ -31,7 +31,7 @@ impl PrivateSink {
     }
 
     /// Writes uncompressed pages to where they are `stored`.
-    fn write_plain(
+    fn write_uncompressed(
         &self,
         writes: &[(u64, Span)],
         stored: &[(usize, u64)],
@@ -66,7 +66,7 @@ impl PageSink for PrivateSink {
     fn write(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
         let pages = pages_in(writes);
         let members: Vec<_> = pages.chunks(1).collect();
-        self.0.store(&members, false, |stored| self.write_plain(writes, stored, deadline))
+        self.0.store(&members, false, |stored| self.write_uncompressed(writes, stored, deadline))
     }
 
     fn write_unflushed(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {

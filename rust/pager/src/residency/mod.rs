@@ -1,6 +1,6 @@
 //! Bookkeeping for the pages in local memory: the budget, checksums, and staging memory for evicted pages.
 
-pub(crate) mod free_room;
+pub(crate) mod budget;
 pub(crate) mod lender_checksums;
 pub(crate) mod pages_in_transit;
 pub(crate) mod pinned_page_checksums;

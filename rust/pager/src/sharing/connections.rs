@@ -14,7 +14,7 @@ use weft_sys::readiness::Interest;
 /// The pause between two dials of one member. It doubles up to the second value, while the member stays unconnected.
 const PAUSE_FIRST: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// The least room for one receive, and the most bytes that are encoded before they are sent.
+/// The least capacity for one receive, and the most bytes that are encoded before they are sent.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Most receives on one connection before faults get their turn.
 const RECEIVES_MAX: usize = 8;

@@ -95,13 +95,13 @@ impl SharedRange {
     pub fn join<R: Registry>(&self, own: Serial, mut listing: Listing, registry: &R) -> Result<(), R::Error> {
         let own = *listing.roster.get(own).ok_or_else(|| R::convert(PagerError::NotMember))?;
         self.run(move |range| range.begin(own)).map_err(R::convert)?;
-        let (began, mut patience) = (clock::now(), Patience::new(JOIN_DEADLINE));
+        let (began, mut timeout) = (clock::now(), ProgressDeadline::new(JOIN_DEADLINE));
         let mut listed = began;
         loop {
             self.reconcile(&mut listing, registry)?;
             let (status, progress) = self.on_node(|node, _| (node.status(), node.progress())).map_err(R::convert)?;
             match status {
-                Status::Joining if patience.lasts(progress) => std::thread::sleep(PAUSE),
+                Status::Joining if timeout.lasts(progress) => std::thread::sleep(PAUSE),
                 Status::Joined => return self.confirm().map_err(R::convert),
                 other => return Err(R::convert(self.failure(other))),
             }
@@ -208,8 +208,8 @@ impl SharedRange {
     /// The others have stopped responding. The pager has left, and the pages that were not handed over raise SIGBUS for them.
     pub fn leave(&self, mut may_wait: impl FnMut() -> bool) -> Result<(), PagerError> {
         let _ = self.on_node(Node::leave);
-        let mut usual = Patience::new(self.target.fault_deadline());
-        let mut longest = Patience::new(self.target.outage_deadline());
+        let mut usual = ProgressDeadline::new(self.target.fault_deadline());
+        let mut longest = ProgressDeadline::new(self.target.outage_deadline());
         let mut has_announced = false;
         while let Ok((Status::Leaving, progress)) = self.on_node(|node, _| (node.status(), node.progress())) {
             let is_outage = !usual.lasts(progress);
@@ -341,13 +341,13 @@ fn receive<T>(from: &Receiver<T>, limit: Duration) -> Option<T> {
 }
 
 /// A deadline that begins again with every step of progress.
-struct Patience {
+struct ProgressDeadline {
     limit: Duration,
     progress: u64,
     since: Instant,
 }
 
-impl Patience {
+impl ProgressDeadline {
     fn new(limit: Duration) -> Self {
         Self { limit, progress: 0, since: clock::now() }
     }

@@ -122,7 +122,7 @@ impl WindowState {
             let run = (kept >> index).trailing_ones().min(count - index);
             let run = run.min(u32::try_from(contiguous / PAGE_BYTES).unwrap_or(u32::MAX));
             let part = content.after(index);
-            // Replace the marks of lost pages first: a thread that walks up to one must find the page there.
+            // Replace the marks of lost pages first: a thread that scans up to one must find the page there.
             self.replace_marks(window, address, page + u64::from(index), run, part)
                 .and_then(|()| self.place(address, page + u64::from(index), run, part, written))
                 .map_err(|halt| Halt { done: index as usize * PAGE + halt.done, why: halt.why })?;

@@ -1,4 +1,4 @@
-//! The local memory of a window: its room, which pages leave first, and what is known of those that are here.
+//! The local memory of a window: its capacity, which pages leave first, and what is known of those that are here.
 
 use std::io;
 use std::path::Path;
@@ -17,7 +17,7 @@ use weft_sys::memory_left_for_others::{self};
 use crate::compressed::tier::Tier;
 use crate::error_messages::PagerError;
 use crate::options::{LocalBudget, Options};
-use crate::residency::free_room::Budget;
+use crate::residency::budget::Budget;
 use crate::residency::lender_checksums::HomeChecksums;
 use crate::residency::pages_in_transit::Staging;
 use crate::residency::share_of_free_memory::{Share, fitting_limit, limit_of};
@@ -33,7 +33,7 @@ const PASS_PAUSE: Duration = Duration::from_micros(50);
 /// How fast a program can fill memory: 4 GB/s.
 const FILLED_BYTES_PER_NS: u64 = 4;
 
-/// The room for pages in local memory, and which of them leave.
+/// The capacity for pages in local memory, and which of them leave.
 pub(crate) struct LocalMemory {
     pub budget: Budget,
     /// What the program asked for.
@@ -52,14 +52,14 @@ pub(crate) struct LocalMemory {
     /// Whether pages need to be watched for writes.
     pub forecast: WriteForecast,
     reader: PageReader,
-    /// Threads whose faults must not wait for room, because the evictor waits for them: itself, and the one that
+    /// Threads whose faults must not wait for capacity, because the evictor waits for them: itself, and the one that
     /// flushes.
     exempt: [AtomicU32; 2],
     /// Whether the evictor waits for a flush to let it send.
     evictor_waits: AtomicBool,
 }
 
-/// Which thread is exempt from waiting for room.
+/// Which thread is exempt from waiting for capacity.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Exempt {
     Evictor,
@@ -67,7 +67,7 @@ pub(crate) enum Exempt {
 }
 
 impl LocalMemory {
-    /// Room for `limit` pages of a window of `pages`, or for all of them; the budget of the `options` decides later changes.
+    /// Capacity for `limit` pages of a window of `pages`, or for all of them; the budget of the `options` decides later changes.
     /// A writable window has a `method`.
     ///
     /// # Errors
@@ -186,14 +186,14 @@ impl LocalMemory {
         }
     }
 
-    /// Exempts this thread from waiting for room, until the guard is dropped.
+    /// Exempts this thread from waiting for capacity, until the guard is dropped.
     pub fn exempt(&self, who: Exempt) -> Exemption<'_> {
         let slot = &self.exempt[who as usize];
         slot.store(rustix::thread::gettid().as_raw_pid().cast_unsigned(), Ordering::Release);
         Exemption(slot)
     }
 
-    /// Whether faults of this thread must not wait for room.
+    /// Whether faults of this thread must not wait for capacity.
     pub fn is_exempt(&self, thread: u32) -> bool {
         thread != 0 && self.exempt.iter().any(|exempt| exempt.load(Ordering::Acquire) == thread)
     }

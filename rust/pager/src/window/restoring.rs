@@ -1,7 +1,7 @@
 //! Brings pages back into the window from the tier, and from staging while they are being evicted.
 
 use weft_page_io::FetchError;
-use weft_page_io::codec::{COMPRESSED_BYTES_MAX, CopyRoom, decompress_own};
+use weft_page_io::codec::{COMPRESSED_BYTES_MAX, CopyBuffer, decompress_own};
 use weft_page_io::page_source::PAGE;
 use weft_paging::PAGE_BYTES;
 use weft_paging::readahead::WINDOW_PAGES_MAX;
@@ -16,14 +16,14 @@ const RESTORED_PAGES: usize = 16;
 
 /// One thread's memory for restoring pages. It is not on the stack, which is the program's for inline faults.
 pub(crate) struct Restorer {
-    compressed: Box<CopyRoom>,
+    compressed: Box<CopyBuffer>,
     /// A page more than is used, so that the used part can begin at a page boundary.
-    plain: Vec<u8>,
+    uncompressed: Vec<u8>,
 }
 
 impl Default for Restorer {
     fn default() -> Self {
-        Self { compressed: Box::new([0; COMPRESSED_BYTES_MAX]), plain: vec![0; (RESTORED_PAGES + 1) * PAGE] }
+        Self { compressed: Box::new([0; COMPRESSED_BYTES_MAX]), uncompressed: vec![0; (RESTORED_PAGES + 1) * PAGE] }
     }
 }
 
@@ -63,10 +63,10 @@ impl Restorer {
 
     /// Decompresses up to `most` pages from `first` on, as far as they are in the tier and all changed or all unchanged.
     fn decompress(&mut self, target: &WindowState, first: u64, most: usize) -> Option<(Span, bool)> {
-        let start = self.plain.as_ptr().align_offset(PAGE);
-        let plain = &mut self.plain[start..][..most * PAGE];
+        let start = self.uncompressed.as_ptr().align_offset(PAGE);
+        let uncompressed = &mut self.uncompressed[start..][..most * PAGE];
         let (mut count, mut are_changed) = (0, None);
-        for into in plain.as_chunks_mut::<PAGE>().0 {
+        for into in uncompressed.as_chunks_mut::<PAGE>().0 {
             let Some(copied) = target.tier()?.copy(first + count as u64, &mut self.compressed) else { break };
             if *are_changed.get_or_insert(copied.is_changed) != copied.is_changed {
                 break;
@@ -74,7 +74,7 @@ impl Restorer {
             decompress_own(copied.bytes, into);
             count += 1;
         }
-        Some((Span::of(&mut plain[..count * PAGE]), are_changed?))
+        Some((Span::of(&mut uncompressed[..count * PAGE]), are_changed?))
     }
 }
 

@@ -349,7 +349,7 @@ impl WindowState {
         self.fetches.touches.lock_unpoisoned()
     }
 
-    /// The room for pages in local memory; `None` if pages of the window cannot leave.
+    /// The capacity for pages in local memory; `None` if pages of the window cannot leave.
     pub fn local(&self) -> Option<&LocalMemory> {
         self.local.as_ref()
     }
@@ -509,8 +509,8 @@ impl WindowState {
         }
     }
 
-    /// Gives back the room for pages that are not fetched.
-    pub fn give_room_back(&self, count: u32) {
+    /// Gives back the capacity for pages that are not fetched.
+    pub fn release_capacity(&self, count: u32) {
         if let Some(local) = &self.local {
             local.budget.give_back(count.into());
         }
@@ -525,9 +525,9 @@ impl WindowState {
         slot
     }
 
-    /// Ends a fetch for which room was taken.
+    /// Ends a fetch for which capacity was taken.
     pub fn end_fetch(&self, slot: Slot, count: u32) {
-        self.give_room_back(count);
+        self.release_capacity(count);
         self.in_flight().end(slot);
     }
 

@@ -25,7 +25,7 @@ pub(crate) struct Outgoing {
     /// Each page's number, and where it is in `bytes`.
     pages: Vec<(u64, Range<usize>)>,
     /// Where they are decompressed.
-    plain: Vec<u8>,
+    uncompressed: Vec<u8>,
 }
 
 impl Outgoing {
@@ -49,14 +49,14 @@ impl Outgoing {
     ///
     /// # Errors
     /// There is no memory to decompress them into.
-    pub fn send_plain(&mut self, send: impl FnOnce(Writes) -> Writes) -> io::Result<Vec<Range<u64>>> {
-        let len = self.plain.len().max(self.pages.len() * PAGE);
-        self.plain.try_reserve_exact(len - self.plain.len()).map_err(io::Error::other)?;
-        self.plain.resize(len, 0);
-        for ((_, bytes), into) in self.pages.iter().zip(self.plain.as_chunks_mut::<PAGE>().0) {
+    pub fn send_uncompressed(&mut self, send: impl FnOnce(Writes) -> Writes) -> io::Result<Vec<Range<u64>>> {
+        let len = self.uncompressed.len().max(self.pages.len() * PAGE);
+        self.uncompressed.try_reserve_exact(len - self.uncompressed.len()).map_err(io::Error::other)?;
+        self.uncompressed.resize(len, 0);
+        for ((_, bytes), into) in self.pages.iter().zip(self.uncompressed.as_chunks_mut::<PAGE>().0) {
             decompress_own(&self.bytes[bytes.clone()], into);
         }
-        let part = |index: usize, count: usize| Span::of_const(&self.plain[index * PAGE..][..count * PAGE]);
+        let part = |index: usize, count: usize| Span::of_const(&self.uncompressed[index * PAGE..][..count * PAGE]);
         let mut done = 0;
         let write_of = |pages: Range<u64>| {
             let count = (pages.end - pages.start) as usize;
@@ -81,11 +81,11 @@ impl WindowState {
     ) -> io::Result<()> {
         outgoing.bytes.clear();
         outgoing.pages.clear();
-        let mut room = [0; COMPRESSED_BYTES_MAX];
+        let mut buffer = [0; COMPRESSED_BYTES_MAX];
         for &(block, pages) in blocks {
             let Some(mut tier) = self.tier() else { break };
             for page in bits_of(tier.begin_sending(block, pages)).map(|index| first_of(block) + u64::from(index)) {
-                let compressed = tier.copy(page, &mut room).expect("only pages of the tier are sent").bytes;
+                let compressed = tier.copy(page, &mut buffer).expect("only pages of the tier are sent").bytes;
                 outgoing.pages.push((page, outgoing.bytes.len()..outgoing.bytes.len() + compressed.len()));
                 outgoing.bytes.extend_from_slice(compressed);
             }

@@ -71,7 +71,7 @@ struct Outcome {
 struct Local<'a> {
     here: Vec<bool>,
     count: u64,
-    room: u64,
+    capacity: u64,
     group: u64,
     policy: &'a mut dyn EvictionPolicy,
 }
@@ -82,7 +82,7 @@ impl Local<'_> {
             return false;
         }
         self.count += 1;
-        while self.count > self.room {
+        while self.count > self.capacity {
             let first = u64::from(self.policy.next().expect("a group that is here")) * self.group;
             let end = (first + self.group).min(self.here.len() as u64);
             for page in first..end {
@@ -98,12 +98,12 @@ impl Local<'_> {
 /// a request tells the prefetcher to go on.
 fn replay(
     trace: &Trace,
-    room: u64,
+    capacity: u64,
     group: u64,
     policy: &mut dyn EvictionPolicy,
     prefetcher: &mut dyn Prefetcher,
 ) -> Outcome {
-    let mut local = Local { here: vec![false; trace.pages as usize], count: 0, room, group, policy };
+    let mut local = Local { here: vec![false; trace.pages as usize], count: 0, capacity, group, policy };
     let limit = |page: u64| trace.pages.saturating_sub(page).min(BLOCK_PAGES) as u32;
     let mut outcome = Outcome::default();
     // For each page that was requested ahead and not touched since, the number of its request.
@@ -148,7 +148,7 @@ fn replay(
 }
 
 /// Pages leave in the order of their last touch.
-fn least_recently_used(trace: &Trace, room: u64) -> u64 {
+fn least_recently_used(trace: &Trace, capacity: u64) -> u64 {
     let mut last_touch = vec![0u64; trace.pages as usize];
     let mut queue = std::collections::VecDeque::new();
     let (mut count, mut waits) = (0, 0);
@@ -159,7 +159,7 @@ fn least_recently_used(trace: &Trace, room: u64) -> u64 {
         }
         last_touch[page as usize] = now;
         queue.push_back((page, now));
-        while count > room {
+        while count > capacity {
             let (page, at) = queue.pop_front().expect("a page that is here");
             if last_touch[page as usize] == at {
                 last_touch[page as usize] = 0;
@@ -171,7 +171,7 @@ fn least_recently_used(trace: &Trace, room: u64) -> u64 {
 }
 
 /// The page that is touched again last leaves first (Belady, 1966).
-fn best_possible(trace: &Trace, room: u64) -> u64 {
+fn best_possible(trace: &Trace, capacity: u64) -> u64 {
     const NEVER: u32 = u32::MAX;
     let mut next_touch = vec![NEVER; trace.touches.len()];
     let mut seen = vec![NEVER; trace.pages as usize];
@@ -186,7 +186,7 @@ fn best_possible(trace: &Trace, room: u64) -> u64 {
         if here[page as usize] == 0 {
             waits += 1;
             count += 1;
-            while count > room {
+            while count > capacity {
                 let (at, page) = order.pop().expect("a page that is here");
                 if here[page as usize] == at {
                     here[page as usize] = 0;
@@ -205,30 +205,33 @@ fn main() {
     for argument in env::args().skip(1) {
         let (name, path) = argument.split_once('=').expect("NAME=FILE");
         let trace = Trace::read(path);
-        let rooms = SHARES.map(|share| trace.used * share / 100);
+        let capacities = SHARES.map(|share| trace.used * share / 100);
         println!("{name}: {} touches of {} pages", trace.touches.len(), trace.used);
         let show =
             |way: &str, waits: [f64; 3]| println!("  {way:<32}{:>10.2}{:>10.2}{:>10.2}", waits[0], waits[1], waits[2]);
         let order = |group: u64, new: &dyn Fn(u64) -> Box<dyn EvictionPolicy>| {
-            rooms.map(|room| {
+            capacities.map(|capacity| {
                 let mut policy = new(trace.pages.div_ceil(group));
-                trace.per_thousand(replay(&trace, room, group, policy.as_mut(), &mut NoReadahead).waits)
+                trace.per_thousand(replay(&trace, capacity, group, policy.as_mut(), &mut NoReadahead).waits)
             })
         };
         show("blocks, farthest first (today)", order(BLOCK_PAGES, &|blocks| Box::new(FarthestFirst::new(blocks))));
         show("groups of 8, farthest first", order(8, &|blocks| Box::new(FarthestFirst::new(blocks))));
         show("pages, farthest first", order(1, &|pages| Box::new(FarthestFirst::new(pages))));
         show("pages, first in, first out", order(1, &|_| Box::<Fifo>::default()));
-        show("least recently used", rooms.map(|room| trace.per_thousand(least_recently_used(&trace, room))));
-        show("best possible", rooms.map(|room| trace.per_thousand(best_possible(&trace, room))));
+        show(
+            "least recently used",
+            capacities.map(|capacity| trace.per_thousand(least_recently_used(&trace, capacity))),
+        );
+        show("best possible", capacities.map(|capacity| trace.per_thousand(best_possible(&trace, capacity))));
         let ahead = |group: u64, new: &dyn Fn(u64) -> Box<dyn Prefetcher>| {
-            rooms.map(|room| {
+            capacities.map(|capacity| {
                 let mut policy = FarthestFirst::new(trace.pages.div_ceil(group));
-                let outcome = replay(&trace, room, group, &mut policy, new(room).as_mut());
+                let outcome = replay(&trace, capacity, group, &mut policy, new(capacity).as_mut());
                 (trace.per_thousand(outcome.waits), trace.per_thousand(outcome.fetched))
             })
         };
-        let dense = ahead(BLOCK_PAGES, &|room| Box::new(DenseReadahead::new(room)));
+        let dense = ahead(BLOCK_PAGES, &|capacity| Box::new(DenseReadahead::new(capacity)));
         show("with read-ahead", dense.map(|(waits, _)| waits));
         show("  pages fetched", dense.map(|(_, fetched)| fetched));
         for (way, spared) in [
@@ -236,7 +239,7 @@ fn main() {
             ("  restored pages stay once more", Spared::Restored),
             ("  touched pages stay once more", Spared::Touched),
         ] {
-            show(way, rooms.map(|room| tier::waited_s(&trace, room, spared)));
+            show(way, capacities.map(|capacity| tier::waited_s(&trace, capacity, spared)));
         }
     }
 }

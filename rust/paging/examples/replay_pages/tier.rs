@@ -30,7 +30,7 @@ pub enum Spared {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     Untouched,
-    Plain { is_used: bool },
+    Uncompressed { is_used: bool },
     Tier(u64),
     Away(u64),
 }
@@ -40,8 +40,8 @@ struct Memory {
     policy: FarthestFirst,
     tier: BTreeMap<u64, usize>,
     size: TierSize,
-    room: u64,
-    plain: u64,
+    capacity: u64,
+    uncompressed: u64,
     entered: u64,
     left: u64,
 }
@@ -51,21 +51,21 @@ impl Memory {
     fn install(&mut self, page: usize, is_used: bool) -> bool {
         let before = self.places[page];
         match before {
-            Place::Plain { .. } => return false,
+            Place::Uncompressed { .. } => return false,
             Place::Tier(at) => drop(self.tier.remove(&at)),
             Place::Untouched | Place::Away(_) => {}
         }
-        self.plain += 1;
-        while self.plain + self.tier.len() as u64 / RATIO > self.room {
+        self.uncompressed += 1;
+        while self.uncompressed + self.tier.len() as u64 / RATIO > self.capacity {
             self.make_room();
         }
-        self.places[page] = Place::Plain { is_used };
+        self.places[page] = Place::Uncompressed { is_used };
         self.policy.arrived((page as u64 / BLOCK_PAGES) as u32);
         before != Place::Untouched
     }
 
     fn make_room(&mut self) {
-        if self.tier.len() as u64 > self.size.pages(self.room) * RATIO {
+        if self.tier.len() as u64 > self.size.pages(self.capacity) * RATIO {
             self.places[self.tier.pop_first().expect("it is too large").1] = Place::Away(self.left);
             self.left += 1;
             return;
@@ -74,14 +74,14 @@ impl Memory {
         let first = block as usize * BLOCK_PAGES as usize;
         for page in first..self.places.len().min(first + BLOCK_PAGES as usize) {
             match self.places[page] {
-                Place::Plain { is_used: true } => {
-                    self.places[page] = Place::Plain { is_used: false };
+                Place::Uncompressed { is_used: true } => {
+                    self.places[page] = Place::Uncompressed { is_used: false };
                     self.policy.stayed(block);
                 }
-                Place::Plain { is_used: false } => {
+                Place::Uncompressed { is_used: false } => {
                     self.places[page] = Place::Tier(self.entered);
                     self.tier.insert(self.entered, page);
-                    (self.entered, self.plain) = (self.entered + 1, self.plain - 1);
+                    (self.entered, self.uncompressed) = (self.entered + 1, self.uncompressed - 1);
                 }
                 _ => {}
             }
@@ -89,37 +89,37 @@ impl Memory {
     }
 }
 
-/// The seconds that a trace waits with `room` pages of local memory.
-pub fn waited_s(trace: &Trace, room: u64, spared: Spared) -> f64 {
+/// The seconds that a trace waits with `capacity` pages of local memory.
+pub fn waited_s(trace: &Trace, capacity: u64, spared: Spared) -> f64 {
     let mut memory = Memory {
         places: vec![Place::Untouched; trace.pages as usize],
         policy: FarthestFirst::new(trace.pages.div_ceil(BLOCK_PAGES)),
         tier: BTreeMap::new(),
         size: TierSize::default(),
-        room,
-        plain: 0,
+        capacity,
+        uncompressed: 0,
         entered: 0,
         left: 0,
     };
-    let mut prefetcher = DenseReadahead::new(room);
+    let mut prefetcher = DenseReadahead::new(capacity);
     let limit = |page: u64| trace.pages.saturating_sub(page).min(BLOCK_PAGES) as u32;
     let mut waited_us = 0;
     for page in trace.touches.iter().map(|page| *page as usize) {
         let place = memory.places[page];
         match place {
-            Place::Plain { is_used: false } if spared == Spared::Touched => {
-                memory.places[page] = Place::Plain { is_used: true };
+            Place::Uncompressed { is_used: false } if spared == Spared::Touched => {
+                memory.places[page] = Place::Uncompressed { is_used: true };
                 waited_us += WATCHED_US;
                 continue;
             }
-            Place::Plain { .. } => continue,
+            Place::Uncompressed { .. } => continue,
             Place::Untouched => {}
             Place::Tier(at) => {
-                memory.size.near_fault(memory.entered - at, room);
+                memory.size.near_fault(memory.entered - at, capacity);
                 waited_us += NEAR_US;
             }
             Place::Away(at) => {
-                memory.size.far_fault(memory.left - at, FAR_US, RATIO as f64, room);
+                memory.size.far_fault(memory.left - at, FAR_US, RATIO as f64, capacity);
                 waited_us += FAR_US;
             }
         }

@@ -1,15 +1,15 @@
 //! The policy that evicts what the program will reach last.
 //!
-//! While a program walks through its pages, what lies farthest ahead of it is needed last. A program that walks over its
-//! data again and again so finds most of what fits. A sort walks from both ends to the middle, and then sorts the first
-//! part: what the walk from the end has passed is farthest ahead of the other one, and leaves. In order of arrival, both
+//! While a program scans through its pages, what lies farthest ahead of it is needed last. A program that scans over its
+//! data again and again so finds most of what fits. A sort scans from both ends to the middle, and then sorts the first
+//! part: what the scan from the end has passed is farthest ahead of the other one, and leaves. In order of arrival, both
 //! programs would find that each page had just left.
 //!
-//! * What if the program uses other pages beside its walks? One that comes back without a walk is left alone until it is
+//! * What if the program uses other pages beside its scans? One that comes back without a scan is left alone until it is
 //!   the oldest.
-//! * What if there is no walk, or nothing far ahead of it? Then blocks leave in order of arrival. A block of which pages
+//! * What if there is no scan, or nothing far ahead of it? Then blocks leave in order of arrival. A block of which pages
 //!   keep arriving is in use, and goes to the end of the queue once for every time it is passed over.
-//! * What if a walk is longer than the room? It begins anew some time, so its beginning is worth most. What it has just
+//! * What if a scan is longer than the budget? It begins anew some time, so its beginning is worth most. What it has just
 //!   passed leaves. Its length includes the resident blocks that it crossed.
 //! * What if it has begun anew? It will probably go as far as last time, so the blocks up to there stay.
 //! * What if several scans run side by side, as over the columns of a table? When nothing is far ahead of the first, what
@@ -21,20 +21,20 @@ use super::EvictionPolicy;
 use super::arrival_order::Arrivals;
 use super::block_set::BlockSet;
 use super::refaults::Refaults;
-use super::walk_detection::{Walk, Walks};
+use super::scan_detection::{Scan, Scans};
 
-/// A block is far ahead of a walk if at least this part of the blocks that are here would fit between. Nearer ones will
+/// A block is far ahead of a scan if at least this part of the blocks that are here would fit between. Nearer ones will
 /// be needed soon.
 const FAR_PART: usize = 4;
-/// This part of the blocks that are here stays behind a long walk, for a program that looks back.
+/// This part of the blocks that are here stays behind a long scan, for a program that looks back.
 const BEHIND_PART: usize = 50;
 
-/// Evicts what the walks reach last, and without one, what arrived first.
+/// Evicts what the scans reach last, and without one, what arrived first.
 #[derive(Debug)]
 pub struct FarthestFirst {
     arrivals: Arrivals,
-    walks: Walks,
-    /// Blocks that may leave because of a walk.
+    scans: Scans,
+    /// Blocks that may leave because of a scan.
     passing: BlockSet,
     /// Blocks of which pages arrived after the first.
     in_use: BlockSet,
@@ -46,7 +46,7 @@ impl FarthestFirst {
     pub fn new(blocks: u64) -> Self {
         Self {
             arrivals: Arrivals::default(),
-            walks: Walks::new(blocks),
+            scans: Scans::new(blocks),
             passing: BlockSet::default(),
             in_use: BlockSet::default(),
             refaults: Refaults::new(),
@@ -58,7 +58,7 @@ impl FarthestFirst {
         self.arrivals.remove(block);
         self.in_use.remove(block);
         self.passing.remove(block);
-        self.walks.stayed(block);
+        self.scans.stayed(block);
     }
 
     /// How many blocks it can name.
@@ -68,38 +68,38 @@ impl FarthestFirst {
 
     /// A block behind a long read-only scan, if that is the only one and the blocks ahead of it are dirty.
     fn clean_behind_scan(&self) -> Option<u32> {
-        let mut active = self.walks.active();
-        let (Some(walk), None) = (active.next(), active.next()) else { return None };
-        let is_long = walk.pass.refetched as usize > self.arrivals.len() / 2;
-        (is_long && walk.pass.is_dirty_ahead && walk.pass.is_read_only()).then(|| self.just_passed(walk))?
+        let mut active = self.scans.active();
+        let (Some(scan), None) = (active.next(), active.next()) else { return None };
+        let is_long = scan.pass.refetched as usize > self.arrivals.len() / 2;
+        (is_long && scan.pass.is_dirty_ahead && scan.pass.is_read_only()).then(|| self.just_passed(scan))?
     }
 
-    /// The block that the walks reach last.
+    /// The block that the scans reach last.
     fn reached_last(&self) -> Option<u32> {
-        let room = self.arrivals.len();
-        let at_end = |walk: Walk| {
-            let block = self.passing.nearest(self.walks.end_of(walk), !walk.backwards)?;
-            let is_loop = walk.previous.refetched as usize > room / 2;
-            (!(is_loop && walk.reached_before(block))).then_some(block)
+        let capacity = self.arrivals.len();
+        let at_end = |scan: Scan| {
+            let block = self.passing.nearest(self.scans.end_of(scan), !scan.backwards)?;
+            let is_loop = scan.previous.refetched as usize > capacity / 2;
+            (!(is_loop && scan.reached_before(block))).then_some(block)
         };
-        let leaders = self.walks.active().filter(|walk| self.walks.is_followed(*walk));
-        let mut long = self.walks.active().filter(|walk| walk.repeated as usize > room);
-        self.farthest(self.walks.active().filter_map(at_end))
-            .or_else(|| self.farthest(leaders.filter_map(|walk| self.just_passed(walk))))
-            .or_else(|| long.find_map(|walk| self.just_passed(walk)))
+        let leaders = self.scans.active().filter(|scan| self.scans.is_followed(*scan));
+        let mut long = self.scans.active().filter(|scan| scan.repeated as usize > capacity);
+        self.farthest(self.scans.active().filter_map(at_end))
+            .or_else(|| self.farthest(leaders.filter_map(|scan| self.just_passed(scan))))
+            .or_else(|| long.find_map(|scan| self.just_passed(scan)))
     }
 
-    /// Which of `blocks` is farthest ahead of the walks, if that is far.
+    /// Which of `blocks` is farthest ahead of the scans, if that is far.
     fn farthest(&self, blocks: impl Iterator<Item = u32>) -> Option<u32> {
-        let (distance, block) = blocks.filter_map(|block| Some((self.walks.distance(block)?, block))).max()?;
+        let (distance, block) = blocks.filter_map(|block| Some((self.scans.distance(block)?, block))).max()?;
         (distance as usize > self.arrivals.len() / FAR_PART).then_some(block)
     }
 
-    /// The nearest block behind a walk, beyond those that it may look back at.
-    fn just_passed(&self, walk: Walk) -> Option<u32> {
+    /// The nearest block behind a scan, beyond those that it may look back at.
+    fn just_passed(&self, scan: Scan) -> Option<u32> {
         let behind = (self.arrivals.len() / BEHIND_PART) as u32 + 1;
-        let passed = if walk.backwards { walk.at.checked_add(behind) } else { walk.at.checked_sub(behind) };
-        self.passing.nearest(passed?, !walk.backwards)
+        let passed = if scan.backwards { scan.at.checked_add(behind) } else { scan.at.checked_sub(behind) };
+        self.passing.nearest(passed?, !scan.backwards)
     }
 
     /// The block that arrived first.
@@ -121,7 +121,7 @@ impl EvictionPolicy for FarthestFirst {
         self.refaults.arrived(block);
         if !self.arrivals.insert(block) {
             self.in_use.insert(block);
-        } else if self.walks.arrived(block, &self.passing) {
+        } else if self.scans.arrived(block, &self.passing) {
             self.passing.insert(block);
         }
     }
@@ -131,17 +131,17 @@ impl EvictionPolicy for FarthestFirst {
         self.arrivals.remove(block);
         self.in_use.remove(block);
         self.passing.remove(block);
-        self.walks.left(block);
+        self.scans.left(block);
         self.refaults.evicted(block, self.arrivals.len());
         Some(block)
     }
 
     fn evicted(&mut self, block: u32, is_dirty: bool) {
-        self.walks.evicted(block, is_dirty);
+        self.scans.evicted(block, is_dirty);
     }
 
     fn stayed(&mut self, block: u32) {
-        self.walks.stayed(block);
+        self.scans.stayed(block);
         self.passing.remove(block);
         self.arrivals.remove(block);
         self.arrivals.insert(block);
@@ -159,15 +159,15 @@ mod tests {
 
     const BLOCKS: u32 = 4096;
 
-    /// How many blocks come back, per block of the window, with room for `room` blocks.
-    fn returns(policy: &mut dyn EvictionPolicy, trace: &[u32], room: usize) -> f64 {
+    /// How many blocks come back, per block of the window, with capacity for `capacity` blocks.
+    fn returns(policy: &mut dyn EvictionPolicy, trace: &[u32], capacity: usize) -> f64 {
         let mut here = vec![false; BLOCKS as usize];
         let (mut count, mut arrivals) = (0, 0u32);
         for &block in trace {
             if std::mem::replace(&mut here[block as usize], true) {
                 continue;
             }
-            if count == room {
+            if count == capacity {
                 here[policy.next().expect("a block that is here") as usize] = false;
             } else {
                 count += 1;
@@ -178,10 +178,11 @@ mod tests {
         f64::from(arrivals - BLOCKS) / f64::from(BLOCKS)
     }
 
-    /// The blocks that come back with room for this part of them, divided by how many do in order of arrival.
+    /// The blocks that come back with capacity for this part of them, divided by how many do in order of arrival.
     fn compare(trace: &[u32], part: f64) -> f64 {
-        let (blocks, room) = (u64::from(BLOCKS), (f64::from(BLOCKS) * part) as usize);
-        returns(&mut FarthestFirst::new(blocks), trace, room) / returns(&mut SecondChance::default(), trace, room)
+        let (blocks, capacity) = (u64::from(BLOCKS), (f64::from(BLOCKS) * part) as usize);
+        returns(&mut FarthestFirst::new(blocks), trace, capacity)
+            / returns(&mut SecondChance::default(), trace, capacity)
     }
 
     /// A trace after all blocks were filled in order.
@@ -224,9 +225,9 @@ mod tests {
     }
 
     #[test]
-    fn repeated_walk_finds_what_fits() {
-        let walks = filled((0..7).flat_map(|_| 0..BLOCKS));
-        let found = [compare(&walks, 0.75), compare(&walks, 0.5), compare(&walks, 0.25)];
+    fn repeated_scan_finds_what_fits() {
+        let scans = filled((0..7).flat_map(|_| 0..BLOCKS));
+        let found = [compare(&scans, 0.75), compare(&scans, 0.5), compare(&scans, 0.25)];
         assert!(found[0] < 0.45 && found[1] < 0.6 && found[2] < 0.8, "{found:?}");
         let turning = filled((0..7).flat_map(|turn| (0..BLOCKS).map(move |step| [BLOCKS - 1 - step, step][turn % 2])));
         assert!(compare(&turning, 0.75) < 1.1, "{}", compare(&turning, 0.75));
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn walk_does_not_drive_out_what_is_used_beside_it() {
+    fn scan_does_not_drive_out_what_is_used_beside_it() {
         let hot = BLOCKS / 4;
         for hot_from in [0, BLOCKS - hot] {
             let beside = |step: u32| hot_from + at_random(step, hot);
@@ -330,7 +331,7 @@ mod tests {
     #[test]
     fn blocks_that_cannot_leave_are_tried_last() {
         let mut policy = FarthestFirst::new(u64::from(BLOCKS));
-        // A walk at the start, with all other blocks ahead.
+        // A scan at the start, with all other blocks ahead.
         (8..BLOCKS).chain(0..8).for_each(|block| policy.arrived(block));
         let mut named = Vec::new();
         for _ in 0..BLOCKS {
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_walk_the_order_of_arrival_decides() {
+    fn without_a_scan_the_order_of_arrival_decides() {
         let found = compare(&filled((0..8 * BLOCKS).map(|step| at_random(step, BLOCKS))), 0.5);
         assert!((found - 1.0).abs() < 0.02, "{found}");
     }

@@ -7,9 +7,9 @@ mod arrival_order;
 mod block_set;
 mod farthest_first;
 mod refaults;
+mod scan_detection;
 #[cfg(test)]
 mod second_chance;
-mod walk_detection;
 
 pub use farthest_first::FarthestFirst;
 
@@ -43,8 +43,8 @@ mod tests {
 
     const PAGES: u64 = 4096;
 
-    /// Counts the faults of a trace of touched pages, with room for `room` pages.
-    fn faults(policy: &mut dyn EvictionPolicy, trace: impl Iterator<Item = u64>, room: u64) -> u64 {
+    /// Counts the faults of a trace of touched pages, with capacity for `capacity` pages.
+    fn faults(policy: &mut dyn EvictionPolicy, trace: impl Iterator<Item = u64>, capacity: u64) -> u64 {
         let here = Residency::new(PAGES);
         let (mut count, mut faults) = (0, 0);
         for page in trace {
@@ -53,7 +53,7 @@ mod tests {
                 continue;
             }
             faults += 1;
-            while count >= room {
+            while count >= capacity {
                 let victim = policy.next().expect("every page that is here has its block in the queue");
                 count -= u64::from(here.remove(victim, u64::MAX));
             }
@@ -64,8 +64,8 @@ mod tests {
         faults
     }
 
-    /// A program that works on a hot eighth of its pages, and walks once through all the others.
-    fn hot_and_walk() -> impl Iterator<Item = u64> {
+    /// A program that works on a hot eighth of its pages, and scans once through all the others.
+    fn hot_and_scan() -> impl Iterator<Item = u64> {
         (0..PAGES * 8).map(|step| if step % 8 == 0 { 512 + step / 8 % (PAGES - 512) } else { step * 7919 % 512 })
     }
 
@@ -80,11 +80,11 @@ mod tests {
                 faults(&mut FarthestFirst::new(blocks), trace(), PAGES / 2),
             ]
         };
-        // In order of arrival, each page of a loop longer than the room leaves just before it is needed.
+        // In order of arrival, each page of a loop longer than the budget leaves just before it is needed.
         let [second_chance, farthest_first] = each(&|| Box::new(in_order()));
         assert_eq!(second_chance, 12_288);
         assert!(farthest_first < 11_000, "what lies ahead of the walk stays: {farthest_first}");
-        let [second_chance, farthest_first] = each(&|| Box::new(hot_and_walk()));
+        let [second_chance, farthest_first] = each(&|| Box::new(hot_and_scan()));
         assert!(farthest_first < second_chance, "the hot pages stay: {farthest_first}, {second_chance}");
         let [second_chance, farthest_first] = each(&|| Box::new(random()));
         assert!(farthest_first.abs_diff(second_chance) < second_chance / 4, "without a pattern they are alike");

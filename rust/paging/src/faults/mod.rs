@@ -14,7 +14,7 @@
 //! * Every fault ends by its deadline, even if a reply is lost.
 //! * Only a failed read of a single touched page gives that page up. Threads that wait for a failed batch retry alone.
 //! * Reads in flight never share a buffer, and all buffers together stay within [`Limits::buffer_pages`].
-//! * No fault waits for the reply to another page, except for a buffer or for room in the budget.
+//! * No fault waits for the reply to another page, except for a buffer or for capacity in the budget.
 //!
 //! Readahead is *parked* when it arrives: it stays in its buffer until its first touch, because that fault is what keeps
 //! the stream ahead of the program.
@@ -70,7 +70,7 @@ pub struct Read {
     pub is_optional: bool,
 }
 
-/// How much a caller needs room in the budget.
+/// How much a caller needs capacity in the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     /// Readahead, which is dropped if there is none.
@@ -88,7 +88,7 @@ pub enum Event {
     Coalesced,
     /// This many pages were requested before any touch.
     ReadAhead(u32),
-    /// A fault waited this long for room or for a buffer.
+    /// A fault waited this long for capacity or for a buffer.
     Queued(Duration),
     /// A read brought this many pages of payload, this long after it was sent.
     Arrived(u32, Duration),
@@ -103,13 +103,13 @@ pub trait Memory {
     /// Why a page cannot be had.
     type Error;
 
-    /// Resolves a fault that needs neither room nor a read, and returns whether it was one.
+    /// Resolves a fault that needs neither capacity nor a read, and returns whether it was one.
     fn resolve_at_once(&mut self, fault: &Fault) -> bool;
     /// Whether the page can be restored without a read: it is compressed, or known to be zero.
     fn is_restorable(&mut self, page: u64) -> bool;
-    /// Installs a restorable page, for which room was taken, and returns that room. The thread is woken in any case.
+    /// Installs a restorable page, for which capacity was taken, and returns that capacity. The thread is woken in any case.
     fn restore(&mut self, fault: &Fault);
-    /// Installs the restorable pages of a run, if there is room. Returns the part of the run that needs a read.
+    /// Installs the restorable pages of a run, if there is capacity. Returns the part of the run that needs a read.
     fn restore_ahead(&mut self, run: Run) -> Run;
 
     /// What to fetch for a fault. Its page is `under_way` if it was requested ahead.
@@ -125,9 +125,9 @@ pub trait Memory {
         None
     }
 
-    /// Takes room in the budget for `pages`, and returns whether there was any.
-    fn take_room(&mut self, pages: u32, need: Need) -> bool;
-    /// Records that a read begins, for which room was taken. From now on, changes to its pages make them stale.
+    /// Takes capacity in the budget for `pages`, and returns whether there was any.
+    fn take_capacity(&mut self, pages: u32, need: Need) -> bool;
+    /// Records that a read begins, for which capacity was taken. From now on, changes to its pages make them stale.
     fn begin(&mut self, run: Run) -> Slot;
     /// Whether the content that a read brings for `page` is out of date.
     fn is_stale(&mut self, read: &Read, page: u64) -> bool;
@@ -136,7 +136,7 @@ pub trait Memory {
     /// # Errors
     /// The kernel did not take the pages.
     fn install(&mut self, read: &Read, reply: Self::Reply, touched: Option<&Fault>) -> Result<(), Self::Error>;
-    /// Ends a read, installed or not, and returns its room.
+    /// Ends a read, installed or not, and returns its capacity.
     fn end(&mut self, read: &Read);
 
     /// Wakes the threads that wait for a page. They fault again if it is still missing.
@@ -152,7 +152,7 @@ pub trait Memory {
 pub struct Limits {
     /// How long a fault may take before its page is given up.
     pub deadline: Duration,
-    /// How much longer it may take while its lenders are unreachable. Readahead and the wait for room do not get that time.
+    /// How much longer it may take while its lenders are unreachable. Readahead and the wait for capacity do not get that time.
     pub outage_timeout: Duration,
     /// The size of the buffer pool; at least [`BUFFER_PAGES_MIN`].
     pub buffer_pages: u32,
@@ -177,7 +177,7 @@ struct Queued {
     count: u32,
     /// Whether a batch with its page has failed, so that it does not join another.
     is_retry: bool,
-    /// When it first found no room or no buffer.
+    /// When it first found no capacity or no buffer.
     blocked_since: Option<Instant>,
     not_before: Option<Instant>,
 }

@@ -103,7 +103,7 @@ impl<R> FaultTable<R> {
         touched.into_iter().chain(joined)
     }
 
-    /// Frees the buffer, the room and the id of a fetch for which no thread waits.
+    /// Frees the buffer, the capacity and the id of a fetch for which no thread waits.
     fn end<M: Memory>(&mut self, memory: &mut M, id: u32) -> Fetch<R> {
         let fetch = self.fetches[id as usize].take().expect("a fetch ends once");
         self.by_page.remove(&(fetch.read.run.first, id));

@@ -7,11 +7,11 @@ use super::{Event, Fault, FaultTable, Fetch, Memory, Need, Planned, Queued, Read
 use crate::inflight::RUN_PAGES_MAX;
 use crate::readahead::{Advice, Ahead, Run};
 
-/// How long a fault waits for the room and the buffer of a whole batch, before it reads only its own page.
-const BATCH_PATIENCE: Duration = Duration::from_millis(20);
-/// The part of its deadline that a fault waits for room. Then it exceeds the budget, because a lender that takes no
+/// How long a fault waits for the capacity and the buffer of a whole batch, before it reads only its own page.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(20);
+/// The part of its deadline that a fault waits for capacity. Then it exceeds the budget, because a lender that takes no
 /// evicted pages must not make faults on the other lenders fail.
-const ROOM_DEADLINE_PART: u32 = 4;
+const CAPACITY_DEADLINE_PART: u32 = 4;
 /// The least time that a read gets, however long its fault was queued: enough for a healthy lender.
 pub(super) const READ_GRACE: Duration = Duration::from_millis(250);
 
@@ -20,12 +20,12 @@ struct Pass<'a, M> {
     memory: &'a mut M,
     now: Instant,
     reads: &'a mut Vec<Read>,
-    /// Whether a batch found no room or no buffer. Later batches stay behind it.
+    /// Whether a batch found no capacity or no buffer. Later batches stay behind it.
     is_blocked: bool,
 }
 
 impl<R> FaultTable<R> {
-    /// Serves the queued faults as far as room and buffers allow, then reads ahead. Appends the reads to send.
+    /// Serves the queued faults as far as capacity and buffers allow, then reads ahead. Appends the reads to send.
     pub fn request<M: Memory<Reply = R>>(&mut self, memory: &mut M, now: Instant, reads: &mut Vec<Read>) {
         let mut pass = Pass { memory, now, reads, is_blocked: false };
         for _ in 0..self.queue.len() {
@@ -51,7 +51,7 @@ impl<R> FaultTable<R> {
     fn serve<M: Memory<Reply = R>>(&mut self, pass: &mut Pass<'_, M>, queued: &mut Queued) -> bool {
         let fault = queued.fault;
         let blocked = queued.blocked_since.map_or(Duration::ZERO, |since| pass.now.saturating_duration_since(since));
-        if blocked >= BATCH_PATIENCE {
+        if blocked >= BATCH_TIMEOUT {
             queued.count = 1;
         }
         if queued.not_before.is_some_and(|time| pass.now < time) || pass.is_blocked && queued.count > 1 {
@@ -80,10 +80,10 @@ impl<R> FaultTable<R> {
             }
             self.plan(&fault, advice.ahead);
         }
-        let is_forced = blocked >= self.limits.deadline / ROOM_DEADLINE_PART;
+        let is_forced = blocked >= self.limits.deadline / CAPACITY_DEADLINE_PART;
         let need = if is_forced { Need::Forced } else { Need::Fault(fault.thread) };
         let is_served = if is_restorable {
-            pass.memory.take_room(1, need) && {
+            pass.memory.take_capacity(1, need) && {
                 pass.memory.restore(&fault);
                 true
             }
@@ -97,7 +97,7 @@ impl<R> FaultTable<R> {
         is_served
     }
 
-    /// Starts the read of a touched page and of the pages advised with it. Returns `false` without room or a buffer.
+    /// Starts the read of a touched page and of the pages advised with it. Returns `false` without capacity or a buffer.
     fn read_touched<M: Memory<Reply = R>>(&mut self, pass: &mut Pass<'_, M>, queued: &Queued, need: Need) -> bool {
         let fault = queued.fault;
         let count = if queued.count > 1 { queued.count.min(pass.memory.run_at(fault.page)).max(1) } else { 1 };
@@ -171,7 +171,7 @@ impl<R> FaultTable<R> {
         self.planned.extend(ahead.runs().map(|run| Planned { run, round: round(run) }));
     }
 
-    /// Starts a read before any touch. Without room or a buffer, its pages are left to their faults.
+    /// Starts a read before any touch. Without capacity or a buffer, its pages are left to their faults.
     fn read_ahead<M: Memory<Reply = R>>(&mut self, pass: &mut Pass<'_, M>, Planned { run, round }: Planned) {
         if pass.is_blocked {
             return;
@@ -200,13 +200,13 @@ impl<R> FaultTable<R> {
         }
     }
 
-    /// Takes a buffer and room, and records an optional read. Parked readahead is installed to free a buffer.
+    /// Takes a buffer and capacity, and records an optional read. Parked readahead is installed to free a buffer.
     fn start<M: Memory<Reply = R>>(&mut self, pass: &mut Pass<'_, M>, run: Run, kind: Use, need: Need) -> Option<u32> {
         while !self.buffers.has(run.count, kind) {
             let (oldest, _) = self.parked.pop_front()?;
             self.install_one(pass.memory, oldest);
         }
-        if !pass.memory.take_room(run.count, need) {
+        if !pass.memory.take_capacity(run.count, need) {
             return None;
         }
         let buffer = self.buffers.take(run.count, kind).expect("it was found above");

@@ -23,7 +23,7 @@ const WIDTH_MIN: u64 = 3;
 const WIDTH_MAX: u64 = 32;
 /// A scan that begins within these pages begins at the start; a header may precede the data.
 const START_PAGES: u64 = 256;
-/// The bands that another scan must have covered, and that the budget must have room for.
+/// The bands that another scan must have covered, and that the budget must have capacity for.
 const BANDS_MIN: u64 = 4;
 /// A batch of readahead of this size shows that a fault belongs to a sequential scan.
 const SCAN_BATCH_PAGES_MIN: u32 = 16;
@@ -84,8 +84,8 @@ impl AcrossLenders {
         }
     }
 
-    /// Notes a fault, and what ordinary readahead does for it. The window may have `room_pages` in local memory.
-    pub fn note(&mut self, page: u64, advice: &Advice, room_pages: u64) {
+    /// Notes a fault, and what ordinary readahead does for it. The window may have `capacity_pages` in local memory.
+    pub fn note(&mut self, page: u64, advice: &Advice, capacity_pages: u64) {
         let is_scan = advice.ahead.runs().any(|run| run.first > page && run.count >= SCAN_BATCH_PAGES_MIN);
         let continued = self.scan.filter(|(_, last)| {
             let fetched = self.band.as_ref().map_or(*last, |band| band.end().max(*last));
@@ -100,7 +100,7 @@ impl AcrossLenders {
             None => return,
         };
         self.scan = Some((start, page));
-        let width = self.lenders.min(WIDTH_MAX).min(room_pages / BANDS_MIN / STRIPE_PAGES);
+        let width = self.lenders.min(WIDTH_MAX).min(capacity_pages / BANDS_MIN / STRIPE_PAGES);
         if width < WIDTH_MIN || start >= START_PAGES && page - start < BANDS_MIN * width * STRIPE_PAGES {
             return self.band = None;
         }
@@ -159,13 +159,13 @@ mod tests {
     const PAGES: u64 = 100 * STRIPE_PAGES + 7;
 
     /// The batches that are fetched across eight lenders for these touches. Everything arrives at once.
-    fn fetched(touches: impl Iterator<Item = u64>, room_pages: u64) -> Vec<Run> {
+    fn fetched(touches: impl Iterator<Item = u64>, capacity_pages: u64) -> Vec<Run> {
         let (mut across, mut ordinary) = (AcrossLenders::new(8, PAGES, 5), SequentialReadahead::default());
         let (mut resident, mut all) = (BTreeSet::new(), Vec::new());
         for page in touches {
             if !resident.contains(&page) {
                 let advice = ordinary.advise(page, false, &|from| PAGES.saturating_sub(from).min(BATCH_PAGES) as u32);
-                across.note(page, &advice, room_pages);
+                across.note(page, &advice, capacity_pages);
                 let wide: Vec<Run> = std::iter::from_fn(|| across.next_run()).collect();
                 let runs = advice.ahead.runs().chain([Run { first: page, count: advice.now }]).chain(wide.clone());
                 resident.extend(runs.flat_map(Run::pages));

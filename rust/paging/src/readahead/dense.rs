@@ -1,14 +1,14 @@
-//! Reads ahead of walks as [`super::StridedReadahead`] does, for each thread, and detects a new working set: a block of 64 pages in which
+//! Reads ahead of scans as [`super::StridedReadahead`] does, for each thread, and detects a new working set: a block of 64 pages in which
 //! several recent faults lie is fetched as a whole.
 //!
 //! A program that turns to another part of its data faults all over it, in no order, and each page would cost a fault
 //! of its own. Faults that are spread evenly over much memory do not meet in one block so soon, and stay single.
 //!
-//! What if there is no room for the working set? Then each block would only push out another that is needed as much, and
+//! What if there is no capacity for the working set? Then each block would only push out another that is needed as much, and
 //! the fault after it would wait for 64 pages. So blocks are left alone while the recent faults are spread over more
-//! memory than there is room for.
+//! memory than there is capacity for.
 //!
-//! What if the working set is only a little larger than the room? Its resident part causes no faults, so the rest seems to
+//! What if the working set is only a little larger than the budget? Its resident part causes no faults, so the rest seems to
 //! fit. Two signs show that it does not: the blocks that were just evicted fault too (thrashing), or a block must be
 //! fetched again soon. Neither is proof. Eviction cannot see reads, so now and then it passes through a working set that
 //! fits, and whole blocks end that sooner. So each sign costs credit, and each block without one earns some.
@@ -19,7 +19,7 @@ use crate::recent_blocks::RecentBlocks;
 
 /// The faults of the short history, which finds a small working set at once.
 const SHORT_FAULTS: u64 = 1024;
-/// The long history has so many for each block of the room, and so finds any working set that fits, up to about 256 GiB.
+/// The long history has so many for each block of the budget, and so finds any working set that fits, up to about 256 GiB.
 const LONG_FAULTS_PER_BLOCK: u64 = 2;
 const LONG_FAULTS_MAX: u64 = 1 << 21;
 /// Recent faults in one block after which it is fetched.
@@ -33,14 +33,14 @@ const FETCHED_PART: u64 = 4;
 /// So many faults earn a block too, so that block readahead is tried again.
 const FAULTS_PER_CREDIT: u64 = 256;
 
-/// Read-ahead for walks, and for blocks with many faults.
+/// Read-ahead for scans, and for blocks with many faults.
 #[derive(Clone, Debug)]
 pub struct DenseReadahead {
     scans: PerThread,
-    /// The short and the long history of the faults that continued no walk.
+    /// The short and the long history of the faults that continued no scan.
     recent: [RecentBlocks; 2],
     /// How many blocks may be in local memory.
-    room: u64,
+    capacity: u64,
     /// The faults that fetched a block.
     fetched: RecentBlocks,
     faults: u64,
@@ -49,14 +49,14 @@ pub struct DenseReadahead {
 }
 
 impl DenseReadahead {
-    /// For a window of which `room_pages` may be in local memory.
-    pub fn new(room_pages: u64) -> Self {
-        let room = room_pages / u64::from(WINDOW_PAGES_MAX);
-        let lengths = [SHORT_FAULTS, (room * LONG_FAULTS_PER_BLOCK).clamp(SHORT_FAULTS, LONG_FAULTS_MAX)];
+    /// For a window of which `capacity_pages` may be in local memory.
+    pub fn new(capacity_pages: u64) -> Self {
+        let capacity = capacity_pages / u64::from(WINDOW_PAGES_MAX);
+        let lengths = [SHORT_FAULTS, (capacity * LONG_FAULTS_PER_BLOCK).clamp(SHORT_FAULTS, LONG_FAULTS_MAX)];
         Self {
             scans: PerThread::default(),
             recent: lengths.map(|length| RecentBlocks::new(length as usize)),
-            room,
+            capacity,
             fetched: RecentBlocks::new((lengths[1] / FETCHED_PART) as usize),
             faults: 0,
             credit: CREDIT_INITIAL,
@@ -84,7 +84,8 @@ impl Prefetcher for DenseReadahead {
         }
         let block = page / u64::from(WINDOW_PAGES_MAX);
         self.faults += 1;
-        let is_dense = self.recent.each_mut().map(|recent| recent.add(block) >= DENSE_FAULTS && recent.fit(self.room));
+        let is_dense =
+            self.recent.each_mut().map(|recent| recent.add(block) >= DENSE_FAULTS && recent.fit(self.capacity));
         if self.faults.is_multiple_of(FAULTS_PER_CREDIT) {
             self.credit = CREDIT_MAX.min(self.credit + 1);
         }

@@ -26,7 +26,7 @@ pub const WINDOW_PAGES_MAX: u32 = 64;
 /// Most requests for single pages in advance: enough to hide the time of a round trip.
 pub const SINGLES_AHEAD_MAX: u32 = 16;
 
-/// Batches requested ahead of a walk that is followed alone, where requests arrive at once.
+/// Batches requested ahead of a scan that is followed alone, where requests arrive at once.
 pub const BATCHES_AHEAD: usize = 2;
 /// Most of them, however far the lender is: 4 MiB, which a link of ten gigabits carries in 3 ms.
 pub const BATCHES_AHEAD_MAX: usize = 16;
@@ -130,7 +130,7 @@ pub trait Prefetcher: Send {
         false
     }
 
-    /// Sets how many batches are requested ahead of a walk without others beside it. Far home nodes need more than
+    /// Sets how many batches are requested ahead of a scan without others beside it. Far home nodes need more than
     /// [`BATCHES_AHEAD`], or the link is empty while each request travels.
     fn set_batches_ahead(&mut self, _batches: usize) {}
 }
@@ -195,7 +195,7 @@ mod tests {
         pages
     }
 
-    /// The trace of a program that walks two arrays side by side and reads a table at random.
+    /// The trace of a program that scans two arrays side by side and reads a table at random.
     fn mixed() -> Vec<u64> {
         let table = shuffled(256);
         (0..512).flat_map(|step| [step, 1024 + step, 3072 + table[step as usize % 256] * 2]).collect()
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_left_alone_when_the_working_set_has_no_room() {
+    fn blocks_are_left_alone_when_the_working_set_has_no_capacity() {
         let in_half: Vec<u64> = shuffled(PAGES / 2);
         let mut prefetcher = DenseReadahead::new(PAGES * 5 / 8);
         assert!(blocks_fetched(&in_half, &mut prefetcher) > 16);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_walk_keeps_read_ahead() {
+    fn slow_scan_keeps_read_ahead() {
         let mut prefetcher = SequentialReadahead::default();
         let limit = |page: u64| (PAGES - page).min(u64::from(WINDOW_PAGES_MAX)) as u32;
         let (mut page, mut faults) = (0, 0);
@@ -343,8 +343,8 @@ mod tests {
         let (faults, fetched) =
             replay(&mut RecordedReadahead::new(order, PAGES), &(0..PAGES / 4).collect::<Vec<u64>>());
         assert!(faults <= 1024 && fetched <= 4096, "{faults} faults, {fetched} pages");
-        let walk = vec![Run { first: 0, count: 4 }, Run { first: 4, count: 64 }, Run { first: 68, count: 64 }];
-        assert_eq!(replay(&mut RecordedReadahead::new(walk.into(), PAGES), &(0..132).collect::<Vec<u64>>()), (3, 132));
+        let scan = vec![Run { first: 0, count: 4 }, Run { first: 4, count: 64 }, Run { first: 68, count: 64 }];
+        assert_eq!(replay(&mut RecordedReadahead::new(scan.into(), PAGES), &(0..132).collect::<Vec<u64>>()), (3, 132));
     }
 
     /// A trace's name, its pages, and the faults and pages fetched: without read-ahead, sequential, strided, dense.

@@ -20,10 +20,10 @@ pub struct RecordedReadahead {
 
 impl RecordedReadahead {
     /// Follows an order; see [`crate::touch_order`].
-    pub fn new(order: Arc<[Run]>, room_pages: u64) -> Self {
+    pub fn new(order: Arc<[Run]>, capacity_pages: u64) -> Self {
         let mut positions: Vec<_> = order.iter().map(|run| run.first).zip(0..).collect();
         positions.sort_unstable();
-        Self { order, positions, next: 0, other: DenseReadahead::new(room_pages) }
+        Self { order, positions, next: 0, other: DenseReadahead::new(capacity_pages) }
     }
 
     /// The position of the run that has `page`.

@@ -1,8 +1,8 @@
-//! Detects sequential walks, forwards and backwards: two faults in a row that each continue the previous one open a
+//! Detects sequential scans, forwards and backwards: two faults in a row that each continue the previous one open a
 //! window, which doubles with every further one.
 //!
-//! The state is a few *walks*, each with the page it expects next. A fault that no walk expects replaces the walk that
-//! was followed longest ago, preferring those without a window. So random accesses in between do not end a walk. Alone
+//! The state is a few *scans*, each with the page it expects next. A fault that no scan expects replaces the scan that
+//! was followed longest ago, preferring those without a window. So random accesses in between do not end a scan. Alone
 //! they never open a window, because they would have to hit the next page of a recent fault twice in a row.
 //!
 //! ```text
@@ -11,16 +11,16 @@
 //! ahead                         13..21          21..37           37..69    (to 64 pages each)
 //! ```
 //!
-//! Once the window has its full size, two batches are ahead of a walk that is followed alone. Of several walks, each has
+//! Once the window has its full size, two batches are ahead of a scan that is followed alone. Of several scans, each has
 //! one: while the program is busy with another, its next batch has time to arrive. Far home nodes get more.
 
 use super::{Advice, Ahead, BATCHES_AHEAD, Prefetcher, Run, Touch, WINDOW_PAGES_MAX};
 
-/// Most walks followed at a time: as many arrays as one loop is likely to read side by side.
-const WALKS_MAX: usize = 8;
-/// How many faults elsewhere an open walk survives. With a full window it faults once in 64 pages, and random accesses
+/// Most scans followed at a time: as many arrays as one loop is likely to read side by side.
+const SCANS_MAX: usize = 8;
+/// How many faults elsewhere an open scan survives. With a full window it faults once in 64 pages, and random accesses
 /// in between must not end it.
-const PATIENCE_FAULTS: u64 = 512;
+const TIMEOUT_FAULTS: u64 = 512;
 /// The longest range of resident pages that a scan may cross without starting anew: 16 MiB.
 const RESIDENT_PAGES_MAX: u64 = 4096;
 /// The first size of a window, in pages.
@@ -65,12 +65,12 @@ impl Direction {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Walk {
+struct Scan {
     /// The page of its last fault.
     last: u64,
     /// Unknown until a second fault follows the first.
     direction: Option<Direction>,
-    /// The walk may skip this many pages at a time.
+    /// The scan may skip this many pages at a time.
     skips: u64,
     /// Pages after `last` that were already requested.
     ahead: u32,
@@ -78,14 +78,14 @@ struct Walk {
     window: u32,
     /// Consecutive faults that continued it.
     followed: u32,
-    /// When it was last followed, counted in faults; 0 if there is no such walk yet.
+    /// When it was last followed, counted in faults; 0 if there is no such scan yet.
     at: u64,
 }
 
-impl Walk {
+impl Scan {
     /// Whether it has a window and was followed recently, as of `faults` faults.
     fn is_open(&self, faults: u64) -> bool {
-        self.followed >= 2 && faults - self.at < PATIENCE_FAULTS
+        self.followed >= 2 && faults - self.at < TIMEOUT_FAULTS
     }
 
     /// The direction in which a fault on `page` continues it, and how many pages were left out in between. The page is
@@ -137,70 +137,70 @@ impl Walk {
 /// Read-ahead that doubles from 4 pages to 64, with one or more batches in flight.
 #[derive(Clone, Debug)]
 pub struct SequentialReadahead {
-    walks: [Walk; WALKS_MAX],
+    scans: [Scan; SCANS_MAX],
     faults: u64,
     batches_ahead: usize,
 }
 
 impl Default for SequentialReadahead {
     fn default() -> Self {
-        Self { walks: Default::default(), faults: 0, batches_ahead: BATCHES_AHEAD }
+        Self { scans: Default::default(), faults: 0, batches_ahead: BATCHES_AHEAD }
     }
 }
 
 impl SequentialReadahead {
-    /// The advice for a fault on `page`, if it continues a walk; else a new walk may begin there.
+    /// The advice for a fault on `page`, if it continues a scan; else a new scan may begin there.
     pub(super) fn follow(&mut self, page: u64, under_way: bool, limit: &dyn Fn(u64) -> u32) -> Option<Advice> {
         self.faults += 1;
-        let continued = self.walks.iter_mut().find_map(|walk| Some((walk.continued_by(page)?, walk)));
-        let Some(((direction, passed), walk)) = continued else {
+        let continued = self.scans.iter_mut().find_map(|scan| Some((scan.continued_by(page)?, scan)));
+        let Some(((direction, passed), scan)) = continued else {
             self.begin(page, None, 0);
             return None;
         };
-        let is_alone = walk.at + 1 == self.faults;
-        walk.at = self.faults;
-        walk.followed += 1;
-        walk.direction = Some(direction);
-        if walk.followed < 2 {
-            walk.last = page;
+        let is_alone = scan.at + 1 == self.faults;
+        scan.at = self.faults;
+        scan.followed += 1;
+        scan.direction = Some(direction);
+        if scan.followed < 2 {
+            scan.last = page;
             return Some(Advice::ONE);
         }
-        // What was requested ahead is this fault's batch. It may be lacking, if there was no room for it.
-        let rest = if under_way { walk.ahead.saturating_sub(passed) } else { 0 };
+        // What was requested ahead is this fault's batch. It may be lacking, if there was no capacity for it.
+        let rest = if under_way { scan.ahead.saturating_sub(passed) } else { 0 };
         let batches = if is_alone { self.batches_ahead } else { (self.batches_ahead / 2).max(1) };
-        Some(walk.advise(direction, page, rest, batches, limit))
+        Some(scan.advise(direction, page, rest, batches, limit))
     }
 
     /// Moves a scan up to the touched page, if it has reached that page over resident ones, which caused no fault.
     pub(super) fn skip_resident(&mut self, touch: &Touch<'_>) {
-        for walk in &mut self.walks {
-            let direction = walk.direction.unwrap_or(Direction::Forwards);
-            let gap_max = if walk.direction.is_some() { RESIDENT_PAGES_MAX } else { WINDOW_PAGES_MAX.into() };
-            let Some(distance) = direction.distance(walk.last, touch.page) else { continue };
-            let gap = distance.saturating_sub(u64::from(walk.ahead) + 1);
-            if walk.at == 0 || !(1..=gap_max).contains(&gap) {
+        for scan in &mut self.scans {
+            let direction = scan.direction.unwrap_or(Direction::Forwards);
+            let gap_max = if scan.direction.is_some() { RESIDENT_PAGES_MAX } else { WINDOW_PAGES_MAX.into() };
+            let Some(distance) = direction.distance(scan.last, touch.page) else { continue };
+            let gap = distance.saturating_sub(u64::from(scan.ahead) + 1);
+            if scan.at == 0 || !(1..=gap_max).contains(&gap) {
                 continue;
             }
             let first = if direction == Direction::Forwards { touch.page - gap } else { touch.page + 1 };
             if (touch.is_resident)(first..first + gap) {
-                walk.ahead += gap as u32;
+                scan.ahead += gap as u32;
                 return;
             }
         }
     }
 
-    /// Opens a walk that was recognised elsewhere, and that touches a page and skips the next `skips`.
+    /// Opens a scan that was recognised elsewhere, and that touches a page and skips the next `skips`.
     pub(super) fn open(&mut self, page: u64, direction: Direction, skips: u64, limit: &dyn Fn(u64) -> u32) -> Advice {
-        let walk = self.begin(page, Some(direction), skips);
-        walk.followed = 2;
-        walk.advise(direction, page, 0, 1, limit)
+        let scan = self.begin(page, Some(direction), skips);
+        scan.followed = 2;
+        scan.advise(direction, page, 0, 1, limit)
     }
 
-    /// Begins a walk in place of the one that matters least.
-    fn begin(&mut self, page: u64, direction: Option<Direction>, skips: u64) -> &mut Walk {
+    /// Begins a scan in place of the one that matters least.
+    fn begin(&mut self, page: u64, direction: Option<Direction>, skips: u64) -> &mut Scan {
         let at = self.faults;
-        let least = self.walks.iter_mut().min_by_key(|walk| (walk.is_open(at), walk.at)).expect("some");
-        *least = Walk { last: page, direction, skips, at, ..Walk::default() };
+        let least = self.scans.iter_mut().min_by_key(|scan| (scan.is_open(at), scan.at)).expect("some");
+        *least = Scan { last: page, direction, skips, at, ..Scan::default() };
         least
     }
 }

@@ -1,6 +1,6 @@
-//! Also detects strided walks, which touch every k-th page: four faults at equal distances open a window.
+//! Also detects strided scans, which touch every k-th page: four faults at equal distances open a window.
 //!
-//! A row of pages costs one request, and single pages cost one each. So a walk that skips few pages is fetched like a
+//! A row of pages costs one request, and single pages cost one each. So a scan that skips few pages is fetched like a
 //! sequential one, with the pages in between. Of any other, just the touched pages are fetched, each by a request of
 //! its own, with several in flight.
 
@@ -13,14 +13,14 @@ const STRIDE_IN_ROW_MAX: u64 = 4;
 const STRIDE_MAX: u64 = 1024;
 /// Recent faults among which a stride is looked for.
 const RECENT_MAX: usize = 16;
-/// Strided walks followed at a time.
-const WALKS_MAX: usize = 4;
+/// Strided scans followed at a time.
+const SCANS_MAX: usize = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Walk {
+struct Scan {
     /// The page of its last fault.
     last: u64,
-    /// 0 if there is no such walk yet.
+    /// 0 if there is no such scan yet.
     stride: i64,
     /// Pages after `last` that were already requested.
     ahead: u32,
@@ -30,8 +30,8 @@ struct Walk {
     at: u64,
 }
 
-impl Walk {
-    /// How many strides after its last fault `page` lies, if it continues the walk: a page that was requested ahead, or
+impl Scan {
+    /// How many strides after its last fault `page` lies, if it continues the scan: a page that was requested ahead, or
     /// the one after them.
     fn continued_by(&self, page: u64) -> Option<u32> {
         let distance = page.wrapping_sub(self.last) as i64;
@@ -53,12 +53,12 @@ impl Walk {
     }
 }
 
-/// Read-ahead for sequential and strided walks, in both directions.
+/// Read-ahead for sequential and strided scans, in both directions.
 #[derive(Clone, Debug, Default)]
 pub struct StridedReadahead {
     sequential: SequentialReadahead,
-    walks: [Walk; WALKS_MAX],
-    /// The last faults that continued no walk, in a ring.
+    scans: [Scan; SCANS_MAX],
+    /// The last faults that continued no scan, in a ring.
     recent: [Option<u64>; RECENT_MAX],
     faults: u64,
 }
@@ -69,7 +69,7 @@ impl StridedReadahead {
     }
 
     /// The shortest stride at which `page` and three recent faults follow each other. With two, random accesses would
-    /// be taken for a walk now and then.
+    /// be taken for a scan now and then.
     fn stride_to(&self, page: u64) -> Option<i64> {
         let earlier = |stride: i64, times: i64| page.checked_add_signed(-stride * times).map(Some);
         let strides = self.recent.iter().flatten().map(|&last| page.wrapping_sub(last) as i64);
@@ -85,10 +85,10 @@ impl StridedReadahead {
 impl Prefetcher for StridedReadahead {
     fn advise(&mut self, page: u64, under_way: bool, limit: &dyn Fn(u64) -> u32) -> Advice {
         self.faults += 1;
-        if let Some((strides, walk)) = self.walks.iter_mut().find_map(|walk| Some((walk.continued_by(page)?, walk))) {
-            walk.at = self.faults;
-            let left = if under_way { walk.ahead.saturating_sub(strides) } else { 0 };
-            return walk.advise(page, left, limit);
+        if let Some((strides, scan)) = self.scans.iter_mut().find_map(|scan| Some((scan.continued_by(page)?, scan))) {
+            scan.at = self.faults;
+            let left = if under_way { scan.ahead.saturating_sub(strides) } else { 0 };
+            return scan.advise(page, left, limit);
         }
         if let Some(advice) = self.sequential.follow(page, under_way, limit) {
             return advice;
@@ -100,8 +100,8 @@ impl Prefetcher for StridedReadahead {
             let direction = if stride > 0 { Direction::Forwards } else { Direction::Backwards };
             return self.sequential.open(page, direction, stride.unsigned_abs() - 1, limit);
         }
-        let oldest = self.walks.iter_mut().min_by_key(|walk| walk.at).expect("some");
-        *oldest = Walk { stride, at: self.faults, ..Walk::default() };
+        let oldest = self.scans.iter_mut().min_by_key(|scan| scan.at).expect("some");
+        *oldest = Scan { stride, at: self.faults, ..Scan::default() };
         oldest.advise(page, 0, limit)
     }
 

@@ -40,7 +40,7 @@ pub struct Model {
     pub in_flight: InFlight,
     /// For each thread, the page that it waits for, and since when.
     pub waiting: Vec<Option<(u64, Instant)>>,
-    /// The budget, the room that reads hold, and the resident pages.
+    /// The budget, the capacity that reads hold, and the resident pages.
     pub limit: u64,
     pub reserved: u64,
     pub resident: u64,
@@ -142,7 +142,7 @@ impl Memory for Model {
         run_at(page)
     }
 
-    fn take_room(&mut self, pages: u32, need: Need) -> bool {
+    fn take_capacity(&mut self, pages: u32, need: Need) -> bool {
         let fits = need == Need::Forced || self.resident + self.reserved + u64::from(pages) <= self.limit;
         self.reserved += if fits { pages.into() } else { 0 };
         fits

@@ -91,7 +91,7 @@ impl Process {
         self.check(now, seen)
     }
 
-    /// Without new faults, everything ends, and all room and buffers come back.
+    /// Without new faults, everything ends, and all capacity and buffers come back.
     pub fn drain(&mut self, random: &mut Random, mut now: Instant, seen: &mut Seen) -> Result<(), String> {
         for _ in 0..2000 {
             now += Duration::from_millis(2);

@@ -49,7 +49,7 @@ pub enum Buffer {
     Pointer(Argument, u64),
     /// A `struct ifreq` that points to at most so many bytes.
     Interface(Argument, u64),
-    /// A `struct fiemap`, and the extents for which it has room.
+    /// A `struct fiemap`, and the extents for which it has space.
     Extents(Argument),
     /// A count of so many bits, and 8 bytes later a pointer to elements of this size.
     Counted(Argument, u32, u64),

@@ -62,7 +62,7 @@ impl Visit<'_> {
         self.frame.context.mask = self.thread.set_mask(mask | action.mask | itself);
     }
 
-    /// `None` if the program's stack has no room.
+    /// `None` if the program's stack has no space.
     fn push_frame(&mut self, info: &Info, action: &Action) -> Option<()> {
         let (stack, pointer) = (self.thread.signal_stack.get(), self.frame.context.get(REG_RSP));
         let below = pointer.wrapping_sub(RED_ZONE_BYTES);

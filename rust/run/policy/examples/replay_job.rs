@@ -42,7 +42,7 @@ fn replay_trace(name: &str, path: &str) {
     print(&replay, name);
 }
 
-/// Fills four columns with room for two, and then reads one that was evicted at random. Returns the faults for each fetched page
+/// Fills four columns with capacity for two, and then reads one that was evicted at random. Returns the faults for each fetched page
 /// that was needed.
 fn replay_gather(mib: u64) -> f64 {
     let (pages, mut random) = (mib * 256, 1_u64);

@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 
 use serde::{Deserialize, Serialize};
 use weft_page_io::Reactor;
-use weft_sys::neighbour::Connection;
+use weft_sys::local_peer::Connection;
 use weft_transport::{BandRecord, LenderRecord};
 
 use crate::watched::Watched;

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 use weft_run_policy::SpaceId;
-use weft_sys::neighbour::Connection;
+use weft_sys::local_peer::Connection;
 
 pub struct Watchdog {
     socket: Connection,
@@ -18,7 +18,7 @@ impl Watchdog {
         Self { socket: socket.into(), queued: VecDeque::new() }
     }
 
-    /// Replaces what the queue holds. It has room for a few hundred.
+    /// Replaces what the queue holds. It has capacity for a few hundred.
     pub fn hold<'a>(&mut self, wanted: impl Iterator<Item = (SpaceId, BorrowedFd<'a>)> + Clone) {
         if !wanted.clone().map(|(id, _)| id).eq(self.queued.iter().copied()) {
             let old_count = self.queued.len();

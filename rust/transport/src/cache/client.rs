@@ -116,7 +116,7 @@ pub struct CacheClient {
     identity: Identity,
     options: ConnectOptions,
     /// How long a lender may take to begin an answer.
-    patience: Duration,
+    timeout: Duration,
     lenders: RwLock<Arc<Lenders>>,
     is_outdated: AtomicBool,
     workers: Workers,
@@ -124,7 +124,7 @@ pub struct CacheClient {
 
 impl CacheClient {
     /// A client without lenders, for which everything is a miss.
-    pub fn new(identity: Identity, options: ConnectOptions, patience: Duration) -> Self {
+    pub fn new(identity: Identity, options: ConnectOptions, timeout: Duration) -> Self {
         let none = Lenders {
             cache: 0,
             homes: Vec::new(),
@@ -133,7 +133,7 @@ impl CacheClient {
             age: ListAge::default(),
         };
         let lenders = RwLock::new(Arc::new(none));
-        Self { identity, options, patience, lenders, is_outdated: AtomicBool::new(false), workers: Workers::default() }
+        Self { identity, options, timeout, lenders, is_outdated: AtomicBool::new(false), workers: Workers::default() }
     }
 
     /// Uses these lenders from now on. They have had the keys since `epoch`; `earlier` has the lists before, newest first.
@@ -339,7 +339,7 @@ impl CacheClient {
         mode: Mode,
         request: impl Fn(&mut Call<'_>) -> Result<T, TransportError>,
     ) -> Option<T> {
-        let (began, patience) = (clock::now(), if mode.is_patient { self.options.timeout } else { self.patience });
+        let (began, timeout) = (clock::now(), if mode.is_patient { self.options.timeout } else { self.timeout });
         let (idle, bytes_per_s) = {
             let mut contact = home.contact.lock_unpoisoned();
             if !mode.is_patient && contact.rests_until.is_some_and(|until| began < until) {
@@ -350,17 +350,17 @@ impl CacheClient {
         let (cache, epoch, Mode { lasts_ms, flags, .. }) = (lenders.cache, lenders.placement.epoch(), mode);
         let head = CacheHead { cache, share_bytes: home.lender.share_bytes, lasts_ms, epoch, flags };
         let over = |mut lane: TcpLane, is_new: bool| {
-            let mut call = Call { lane: &mut lane, head, deadline: began + patience, bytes_per_s, moved_bytes: 0 };
+            let mut call = Call { lane: &mut lane, head, deadline: began + timeout, bytes_per_s, moved_bytes: 0 };
             if is_new {
                 call.present_grant(&self.identity)?;
             }
             let (result, moved_bytes) = (request(&mut call)?, call.moved_bytes);
             Ok((result, moved_bytes, lane))
         };
-        let anew = || over(self.new_lane(home, patience.saturating_sub(clock::since(began)))?, true);
+        let anew = || over(self.new_lane(home, timeout.saturating_sub(clock::since(began)))?, true);
         // The lender may have closed an idle connection, or was restarted.
         let outcome = match idle.map(|lane| over(lane, false)) {
-            Some(Err(error)) if !is_outdated(&error) && clock::since(began) < patience => anew(),
+            Some(Err(error)) if !is_outdated(&error) && clock::since(began) < timeout => anew(),
             tried => tried.unwrap_or_else(anew),
         };
         if outcome.as_ref().is_err_and(is_outdated) {

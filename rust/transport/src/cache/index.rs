@@ -203,7 +203,7 @@ impl Cache {
     }
 }
 
-/// All caches of a lender. They have no room until [`Caches::set_limit`] gives them some.
+/// All caches of a lender. They have no space until [`Caches::set_limit`] gives them some.
 #[derive(Default)]
 pub struct Caches {
     /// Locked before `pages`.
@@ -220,8 +220,8 @@ pub(super) enum Reserved {
     /// The block under this key is there, or another writer brings it.
     There(Box<[u8]>),
     /// The writer may fill this block.
-    Room(Reservation),
-    NoRoom,
+    Space(Reservation),
+    NoSpace,
 }
 
 impl Caches {
@@ -405,13 +405,13 @@ impl Caches {
     }
 
     /// Makes room for a block. An immutable one that is there with this size stays, and gets the request's lifetime.
-    /// Any other is removed even if there is no room, and an earlier reservation for the key stores nothing.
+    /// Any other is removed even if there is no space, and an earlier reservation for the key stores nothing.
     pub(super) fn reserve(self: &Arc<Self>, head: CacheHead, name: BlockName<'_>, is_mutable: bool) -> Reserved {
         let BlockName { key, size, .. } = name;
         let (mut caches, bytes, now) = (self.by_id.lock_unpoisoned(), footprint(size), clock::now());
         let coming_bytes: usize = caches.values().map(|cache| cache.coming_bytes).sum();
         let capacity = head.has(CacheHead::KEEPS).then(|| self.capacity(&caches, head));
-        let Some(cache) = open(&mut caches, head.cache) else { return Reserved::NoRoom };
+        let Some(cache) = open(&mut caches, head.cache) else { return Reserved::NoSpace };
         cache.claims.end(key);
         if head.has(CacheHead::FROM_SOURCE) {
             cache.counts.source_bytes = cache.counts.source_bytes.saturating_add(size);
@@ -435,18 +435,18 @@ impl Caches {
         if needed_bytes > head.share_bytes
             || bytes.saturating_add(coming_bytes) > self.pages.lock_unpoisoned().limit_bytes()
         {
-            return Reserved::NoRoom;
+            return Reserved::NoSpace;
         }
         let is_passing = capacity.is_some_and(|capacity| cache.admit(key, bytes as u64, capacity, now));
         cache.evict_down_to(head.share_bytes - needed_bytes);
         self.make_room(&mut caches, bytes as i128);
-        let Some(block) = Block::new(&self.pages, size) else { return Reserved::NoRoom };
+        let Some(block) = Block::new(&self.pages, size) else { return Reserved::NoSpace };
         let cache = caches.get_mut(&head.cache).expect("opened above, under the same lock");
         let number = self.reservation_count.fetch_add(1, Ordering::Relaxed);
         cache.coming.insert(key.into(), number);
         cache.coming_bytes += bytes;
         let (caches, key, block) = (Arc::clone(self), key.into(), Arc::new(block));
-        Reserved::Room(Reservation { caches, head, key, number, is_mutable, is_passing, block })
+        Reserved::Space(Reservation { caches, head, key, number, is_mutable, is_passing, block })
     }
 
     /// How much a cache may hold: its share, within what is left by those that are in use more recently than it.
@@ -459,7 +459,7 @@ impl Caches {
 
     /// Evicts the oldest blocks of all caches. One that is being sent frees its pages only afterwards.
     fn make_room(&self, caches: &mut HashMap<u64, Cache>, bytes: i128) {
-        while self.pages.lock_unpoisoned().room_bytes() < bytes
+        while self.pages.lock_unpoisoned().space_bytes() < bytes
             && let Some(cache) = caches.values_mut().filter(|cache| cache.oldest().is_some()).min_by_key(|c| c.oldest())
         {
             cache.evict();
@@ -539,7 +539,7 @@ mod tests {
     }
 
     fn replace(caches: &Arc<Caches>, size: u64) -> Reservation {
-        let Reserved::Room(reservation) = caches.reserve(HEAD, BlockName { key: b"k", size, since: 0 }, true) else {
+        let Reserved::Space(reservation) = caches.reserve(HEAD, BlockName { key: b"k", size, since: 0 }, true) else {
             panic!("there is room")
         };
         reservation
@@ -571,9 +571,10 @@ mod tests {
             let name = BlockName { key: *key, size: footprint(1) as u64 * (1 + u64::from(key[2] % 3)), since: 0 };
             let is_hit = caches.find(HEAD, &[name], |_, _| true)[0].is_some();
             if !is_hit
-                && let Reserved::Room(room) = caches.reserve(CacheHead { flags: CacheHead::KEEPS, ..HEAD }, name, false)
+                && let Reserved::Space(space) =
+                    caches.reserve(CacheHead { flags: CacheHead::KEEPS, ..HEAD }, name, false)
             {
-                room.complete();
+                space.complete();
             }
             is_hit
         };

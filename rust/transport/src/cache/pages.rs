@@ -66,7 +66,7 @@ impl Pages {
     }
 
     /// How much more blocks may take; negative if they have too much.
-    pub fn room_bytes(&self) -> i128 {
+    pub fn space_bytes(&self) -> i128 {
         self.limit_bytes as i128 - self.taken_bytes as i128
     }
 
@@ -131,10 +131,10 @@ pub struct Block {
 }
 
 impl Block {
-    /// Takes pages for a block; `None` without room.
+    /// Takes pages for a block; `None` without space.
     pub fn new(shared: &Arc<Mutex<Pages>>, size: u64) -> Option<Self> {
         let (mut pages, bytes) = (shared.lock_unpoisoned(), footprint(size));
-        if pages.room_bytes() < bytes as i128 {
+        if pages.space_bytes() < bytes as i128 {
             return None;
         }
         while pages.backed.bytes + pages.unbacked.bytes < bytes {

@@ -126,10 +126,10 @@ impl CacheSession {
 
     /// Receives at most `bytes_max` of a write directly into their blocks. Returns how many.
     pub fn receive(&mut self, stream: &mut Stream, bytes_max: usize) -> io::Result<usize> {
-        let (mut room, mut spans) = (bytes_max.min(self.back_ahead()), Vec::new());
+        let (mut space, mut spans) = (bytes_max.min(self.back_ahead()), Vec::new());
         for span in self.left.iter().take(RECEIVE_SPANS_MAX) {
-            spans.extend(span.part(0, span.len().min(room)).filter(|part| !part.is_empty()));
-            room = room.saturating_sub(span.len());
+            spans.extend(span.part(0, span.len().min(space)).filter(|part| !part.is_empty()));
+            space = space.saturating_sub(span.len());
         }
         let received = stream.receive(&spans, Wait::No)?;
         if received == 0 {
@@ -164,12 +164,12 @@ impl CacheSession {
             let reserved = caches.reserve(head, *name, replaces);
             match &reserved {
                 Reserved::There(_) => there |= 1 << index,
-                Reserved::Room(reservation) => {
+                Reserved::Space(reservation) => {
                     to_write |= 1 << index;
                     self.add(&reservation.block);
                     self.backed_bytes = self.backed_bytes.or(reservation.block.is_unbacked.then_some(0));
                 }
-                Reserved::NoRoom => {}
+                Reserved::NoSpace => {}
             }
             self.reserved.push(reserved);
         }
@@ -228,8 +228,8 @@ impl CacheSession {
             for reserved in self.reserved.drain(..).rev() {
                 match reserved {
                     Reserved::There(key) => caches.touch(id, &key),
-                    Reserved::Room(reservation) => reservation.complete(),
-                    Reserved::NoRoom => {}
+                    Reserved::Space(reservation) => reservation.complete(),
+                    Reserved::NoSpace => {}
                 }
             }
         }

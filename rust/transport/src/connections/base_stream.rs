@@ -1,4 +1,4 @@
-//! A connection that is plain, checksummed or under TLS. Compression is a layer above it.
+//! A connection that is unencrypted, checksummed or under TLS. Compression is a layer above it.
 
 use std::io;
 use std::net::{Shutdown, TcpStream};
@@ -13,10 +13,10 @@ use crate::connections::tls::verify::covers;
 use crate::connections::tls::{CertificateFault, Tls, TlsFault, TlsStream};
 use crate::{Identity, Keys, TransportError};
 
-/// A connection. The choice costs one comparison per system call, and plain bytes are passed on unchanged.
+/// A connection. The choice costs one comparison per system call, and unencrypted bytes are passed on unchanged.
 pub(crate) enum BaseStream {
     /// Without TLS.
-    Plain(TcpStream),
+    Unencrypted(TcpStream),
     /// Without TLS, in records with a checksum.
     Checksummed(Box<ChecksummedStream>),
     /// Under TLS.
@@ -41,7 +41,7 @@ impl BaseStream {
         Ok(Self::Tls(Box::new(match &identity.tls {
             Some(tls) => TlsStream::connect(socket, tls, label, deadline)?,
             None if encrypts => TlsStream::connect_derived(socket, keys, label, deadline)?,
-            None => return Ok(Self::Plain(socket)),
+            None => return Ok(Self::Unencrypted(socket)),
         })))
     }
 
@@ -51,24 +51,24 @@ impl BaseStream {
     /// As [`TlsStream::accept`].
     pub fn accept(socket: TcpStream, tls: Option<&Tls>) -> io::Result<Self> {
         Ok(match tls {
-            None => Self::Plain(socket),
+            None => Self::Unencrypted(socket),
             Some(tls) => Self::Tls(Box::new(TlsStream::accept(socket, tls)?)),
         })
     }
 
-    /// Continues an accepted plain connection under TLS, of which `arrived` was received already.
+    /// Continues an accepted unencrypted connection under TLS, of which `arrived` was received already.
     pub fn accept_encryption(&mut self, keys: &Keys, arrived: &[u8]) {
-        *self = Self::Tls(Box::new(TlsStream::accept_derived(self.take_plain(), keys, arrived)));
+        *self = Self::Tls(Box::new(TlsStream::accept_derived(self.take_unencrypted(), keys, arrived)));
     }
 
-    /// Continues a plain connection in records with a checksum.
+    /// Continues an unencrypted connection in records with a checksum.
     pub fn add_checksums(&mut self) {
-        *self = Self::Checksummed(Box::new(ChecksummedStream::new(self.take_plain())));
+        *self = Self::Checksummed(Box::new(ChecksummedStream::new(self.take_unencrypted())));
     }
 
-    fn take_plain(&mut self) -> TcpStream {
+    fn take_unencrypted(&mut self) -> TcpStream {
         match std::mem::replace(self, Self::Gone) {
-            Self::Plain(socket) => socket,
+            Self::Unencrypted(socket) => socket,
             other => unreachable!("only a plain connection is converted, not {other:?}"),
         }
     }
@@ -81,7 +81,7 @@ impl BaseStream {
     /// Whether a receive that did not fill its memory has left nothing behind, so that the socket announces what follows.
     pub fn is_drained(&self) -> bool {
         match self {
-            Self::Plain(_) | Self::Gone => true,
+            Self::Unencrypted(_) | Self::Gone => true,
             Self::Checksummed(checksummed) => checksummed.is_drained(),
             Self::Tls(tls) => tls.is_drained(),
         }
@@ -100,7 +100,7 @@ impl BaseStream {
         let content = match self {
             Self::Checksummed(checksummed) => checksummed.peek(Wait::No)?,
             Self::Tls(tls) => tls.peek(Wait::No)?,
-            Self::Plain(_) | Self::Gone => unreachable!("it has no records"),
+            Self::Unencrypted(_) | Self::Gone => unreachable!("it has no records"),
         };
         if content.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -121,7 +121,7 @@ impl BaseStream {
     #[inline]
     pub fn receive(&mut self, spans: &[Span], wait: Wait) -> io::Result<usize> {
         match self {
-            Self::Plain(socket) => socket::receive(&*socket, spans, wait),
+            Self::Unencrypted(socket) => socket::receive(&*socket, spans, wait),
             Self::Checksummed(checksummed) => checksummed.receive(spans, wait),
             Self::Tls(tls) => tls.receive(spans, wait),
             Self::Gone => Err(io::ErrorKind::NotConnected.into()),
@@ -135,18 +135,18 @@ impl BaseStream {
     #[inline]
     pub fn send(&mut self, spans: &[Span], wait: Wait) -> io::Result<usize> {
         match self {
-            Self::Plain(socket) => socket::send(&*socket, spans, wait),
+            Self::Unencrypted(socket) => socket::send(&*socket, spans, wait),
             Self::Checksummed(checksummed) => checksummed.send(spans, wait),
             Self::Tls(tls) => tls.send(spans, wait),
             Self::Gone => Err(io::ErrorKind::NotConnected.into()),
         }
     }
 
-    /// Whether accepted bytes still wait for room in the kernel. Never true for a plain connection.
+    /// Whether accepted bytes still wait for space in the kernel. Never true for an unencrypted connection.
     #[inline]
     pub fn is_unflushed(&self) -> bool {
         match self {
-            Self::Plain(_) | Self::Gone => false,
+            Self::Unencrypted(_) | Self::Gone => false,
             Self::Checksummed(checksummed) => checksummed.is_unflushed(),
             Self::Tls(tls) => tls.is_unflushed(),
         }
@@ -160,14 +160,14 @@ impl BaseStream {
         match self {
             Self::Checksummed(checksummed) => checksummed.flush(wait),
             Self::Tls(tls) => tls.flush(wait),
-            Self::Plain(_) | Self::Gone => Ok(()),
+            Self::Unencrypted(_) | Self::Gone => Ok(()),
         }
     }
 
-    /// The socket, if what arrives is plain, so that it may be counted and received without this type.
-    pub fn plain(&self) -> Option<&TcpStream> {
+    /// The socket, if what arrives is unencrypted, so that it may be counted and received without this type.
+    pub fn unencrypted(&self) -> Option<&TcpStream> {
         match self {
-            Self::Plain(socket) => Some(socket),
+            Self::Unencrypted(socket) => Some(socket),
             Self::Checksummed(_) | Self::Tls(_) | Self::Gone => None,
         }
     }
@@ -192,7 +192,7 @@ impl BaseStream {
     pub fn shutdown(&mut self, how: Shutdown) -> io::Result<()> {
         match self {
             Self::Tls(tls) => tls.send_close_alert(),
-            Self::Plain(_) | Self::Checksummed(_) | Self::Gone => {}
+            Self::Unencrypted(_) | Self::Checksummed(_) | Self::Gone => {}
         }
         self.socket()?.shutdown(how)
     }
@@ -207,12 +207,12 @@ impl BaseStream {
         Err(TlsFault::TheirCertificate(CertificateFault::WrongName { claimed: name.to_owned(), held: held.to_vec() }))
     }
 
-    /// Turns a connection into a plain one after its peer began without TLS; returns what the peer has sent.
-    pub fn become_plain(&mut self) -> Vec<u8> {
+    /// Turns a connection into an unencrypted one after its peer began without TLS; returns what the peer has sent.
+    pub fn become_unencrypted(&mut self) -> Vec<u8> {
         match std::mem::replace(self, Self::Gone) {
             Self::Tls(tls) => {
-                let (socket, said) = tls.into_plain();
-                *self = Self::Plain(socket);
+                let (socket, said) = tls.into_unencrypted();
+                *self = Self::Unencrypted(socket);
                 said
             }
             other => {
@@ -224,7 +224,7 @@ impl BaseStream {
 
     fn socket(&self) -> io::Result<&TcpStream> {
         match self {
-            Self::Plain(socket) => Ok(socket),
+            Self::Unencrypted(socket) => Ok(socket),
             Self::Checksummed(checksummed) => Ok(checksummed.socket()),
             Self::Tls(tls) => Ok(tls.socket()),
             Self::Gone => Err(io::ErrorKind::NotConnected.into()),
@@ -235,7 +235,7 @@ impl BaseStream {
 impl std::fmt::Debug for BaseStream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Plain(_) => "Plain",
+            Self::Unencrypted(_) => "Plain",
             Self::Checksummed(_) => "Checksummed",
             Self::Tls(_) => "Tls",
             Self::Gone => "Gone",
@@ -246,7 +246,7 @@ impl std::fmt::Debug for BaseStream {
 impl AsFd for BaseStream {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
-            Self::Plain(socket) => socket.as_fd(),
+            Self::Unencrypted(socket) => socket.as_fd(),
             Self::Checksummed(checksummed) => checksummed.socket().as_fd(),
             Self::Tls(tls) => tls.socket().as_fd(),
             Self::Gone => unreachable!("what was handed on is not asked"),

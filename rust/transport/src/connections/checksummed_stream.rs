@@ -5,7 +5,7 @@
 //! reads and writes on a new one.
 //!
 //! The sender checksums a copy, because another thread may write to the caller's memory during a send. As under TLS,
-//! accepted bytes may still be here, and more may have arrived than a receive had room for.
+//! accepted bytes may still be here, and more may have arrived than a receive had space for.
 
 use std::io;
 use std::net::TcpStream;
@@ -16,7 +16,7 @@ use weft_wire::ChecksummedHead as Head;
 
 use crate::connections::aligned_bytes::AlignedBytes;
 use crate::connections::damage::ChecksumMismatch;
-use crate::connections::record_buffers::{Output, Room, Source};
+use crate::connections::record_buffers::{Output, Source, Space};
 use crate::connections::spans::spans_bytes;
 
 /// The initial size of the input buffer, enough for a few single pages.
@@ -80,11 +80,11 @@ impl ChecksummedStream {
         if self.peek(wait)?.is_empty() {
             return Ok(0);
         }
-        let mut room = Room::new(spans);
-        while !room.is_full() && self.has_content()? {
-            self.start += room.put(&self.input[self.start..self.verified]);
+        let mut space = Space::new(spans);
+        while !space.is_full() && self.has_content()? {
+            self.start += space.put(&self.input[self.start..self.verified]);
         }
-        room.check().map(|()| room.filled)
+        space.check().map(|()| space.filled)
     }
 
     /// The next verified bytes, which stay until they are [consumed](Self::consume). Empty if the peer closed.
@@ -116,8 +116,8 @@ impl ChecksummedStream {
         for done in (0..accepted).step_by(Head::CONTENT_BYTES_MAX) {
             let record_bytes = Head::BYTES + (accepted - done).min(Head::CONTENT_BYTES_MAX);
             let mut taken = Ok(0);
-            self.output.append(record_bytes, |room| {
-                let (head, content) = room[..record_bytes].split_at_mut(Head::BYTES);
+            self.output.append(record_bytes, |space| {
+                let (head, content) = space[..record_bytes].split_at_mut(Head::BYTES);
                 taken = source.take(content);
                 head.copy_from_slice(&Head::of(self.sent_records, content).encode());
                 Ok(if taken.is_ok() { record_bytes } else { 0 })

@@ -100,7 +100,7 @@ pub enum Forgotten {
 
 /// One connection (or queue pair, or mapped memory of another process) to one peer, driven without blocking.
 pub trait Driven: Send {
-    /// Accepts a request; `advance` sends it when there is room. The caller bounds how many are outstanding.
+    /// Accepts a request; `advance` sends it when there is space. The caller bounds how many are outstanding.
     fn submit(&mut self, submission: Submission);
 
     /// Moves a bounded amount of data without blocking, and appends ended requests to `finished`. Returns whether
@@ -123,7 +123,7 @@ pub trait Driven: Send {
     }
 
     /// Sends, for a driver that has much to send and nothing else to do. It blocks in the send itself, for one slice at
-    /// most, because polling for room would keep the kernel from making any.
+    /// most, because polling for space would keep the kernel from making any.
     ///
     /// # Errors
     /// As `advance`.

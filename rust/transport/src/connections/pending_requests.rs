@@ -231,7 +231,7 @@ impl PendingRequests {
     /// The next bytes to send, over as many requests as fit one call.
     fn gather(&self, bytes_max: usize) -> Vec<Span> {
         let mut spans = Vec::with_capacity(8);
-        let mut room = bytes_max;
+        let mut space = bytes_max;
         for outgoing in &self.outgoing {
             let mut skip = outgoing.sent;
             for span in std::iter::once(Span::of_const(&outgoing.head)).chain(outgoing.spans.iter().copied()) {
@@ -239,12 +239,12 @@ impl PendingRequests {
                     skip -= span.len();
                     continue;
                 }
-                let length = (span.len() - skip).min(room);
+                let length = (span.len() - skip).min(space);
                 if length == 0 || spans.len() == socket::SPANS_MAX {
                     return spans;
                 }
                 spans.push(span.part(skip, length).expect("bounded by the span"));
-                room -= length;
+                space -= length;
                 skip = 0;
             }
             if spans.len() >= GATHER_SPANS_MAX {
@@ -361,9 +361,9 @@ mod tests {
     use super::*;
 
     fn asked(took: Result<usize, ()>) -> (PendingRequests, Vec<u8>) {
-        let (mut requests, mut room, mut rest) = (PendingRequests::default(), [0u8; 8], Vec::new());
+        let (mut requests, mut space, mut rest) = (PendingRequests::default(), [0u8; 8], Vec::new());
         let header = Header { length: 8, ..Header::new(Kind::Read, 0) };
-        requests.ask(3, header, Span::of(&mut room), |_| took);
+        requests.ask(3, header, Span::of(&mut space), |_| took);
         requests
             .send(usize::MAX, |spans| {
                 for span in spans {

@@ -1,5 +1,5 @@
 //! Buffers for records, of TLS, checksummed or compressed: the caller's memory, read and filled in order, and records that the kernel
-//! had no room for.
+//! had no space for.
 
 use std::io;
 use std::net::TcpStream;
@@ -43,7 +43,7 @@ impl Output {
     }
 
     /// The `length` bytes after the waiting ones. They keep their content for a call that asks for no more.
-    pub fn room(&mut self, length: usize) -> &mut [u8] {
+    pub fn space(&mut self, length: usize) -> &mut [u8] {
         if self.bytes.len() < self.end + length && self.start > 0 {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
@@ -52,17 +52,17 @@ impl Output {
         &mut self.bytes[self.end..][..length]
     }
 
-    /// Adds the first `length` bytes of the [`room`](Self::room) to the waiting ones.
+    /// Adds the first `length` bytes of the [`space`](Self::space) to the waiting ones.
     pub fn filled(&mut self, length: usize) {
         self.end += length;
     }
 
-    /// Lets `write` append after the waiting bytes; it returns how much it wrote, or how much room it needs. Returns
+    /// Lets `write` append after the waiting bytes; it returns how much it wrote, or how much space it needs. Returns
     /// whether anything was written.
     pub fn append(&mut self, likely: usize, mut write: impl FnMut(&mut [u8]) -> Result<usize, usize>) -> bool {
         let mut needed = likely;
         for _ in 0..2 {
-            match write(self.room(needed)) {
+            match write(self.space(needed)) {
                 Ok(0) => break,
                 Ok(written) => {
                     self.end += written;
@@ -76,7 +76,7 @@ impl Output {
 }
 
 /// The spans that received bytes go to.
-pub(crate) struct Room<'a> {
+pub(crate) struct Space<'a> {
     spans: &'a [Span],
     index: usize,
     offset: usize,
@@ -86,11 +86,11 @@ pub(crate) struct Room<'a> {
     fault: Option<io::Error>,
 }
 
-impl<'a> Room<'a> {
+impl<'a> Space<'a> {
     pub fn new(spans: &'a [Span]) -> Self {
-        let mut room = Self { spans, index: 0, offset: 0, filled: 0, fault: None };
-        room.skip_full();
-        room
+        let mut space = Self { spans, index: 0, offset: 0, filled: 0, fault: None };
+        space.skip_full();
+        space
     }
 
     pub fn is_full(&self) -> bool {

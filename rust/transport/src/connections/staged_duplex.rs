@@ -25,7 +25,7 @@ use crate::connections::upgrade::{Staging, Upgrade};
 
 /// Most bytes that one record announces or carries.
 pub const STAGED_BYTES_MAX: usize = 256 << 10;
-/// The size of each end's ring: room for a huge page and its frame.
+/// The size of each end's ring: space for a huge page and its frame.
 pub const STAGING_BYTES: usize = 9 * STAGED_BYTES_MAX;
 /// A shorter write has no page in it.
 const STAGED_BYTES_MIN: usize = weft_wire::PAGE_BYTES as usize;
@@ -93,7 +93,7 @@ pub(crate) struct StagedDuplex {
     offer: Option<Vec<u8>>,
     /// How many bytes of its own ring this end has filled in all, and how many more it may. That is none before the peer's test.
     staged: u64,
-    room: usize,
+    space: usize,
     /// How many bytes of the peer's ring this end has requested in all, and how many it has read without saying so.
     requested: u64,
     unreported: usize,
@@ -114,7 +114,7 @@ impl StagedDuplex {
             staging: None,
             offer: None,
             staged: 0,
-            room: 0,
+            space: 0,
             requested: 0,
             unreported: 0,
             incoming: Incoming::NextRecord,
@@ -189,7 +189,7 @@ impl StagedDuplex {
                 self.requested += length as u64;
                 self.incoming = Incoming::Reading;
             }
-            Kind::Freed if self.room + length <= STAGING_BYTES => self.room += length,
+            Kind::Freed if self.space + length <= STAGING_BYTES => self.space += length,
             Kind::Offer if length <= OFFER_BYTES_MAX => {
                 let Some(offer) = rest.get(..length) else { return Ok(false) };
                 self.offer = Some(offer.to_vec());
@@ -197,7 +197,7 @@ impl StagedDuplex {
                 self.connect_if_offered()?;
             }
             Kind::Connected => self.staging()?.start_read(0, TEST_BYTES)?,
-            Kind::Readable if self.staged == 0 => self.room = STAGING_BYTES,
+            Kind::Readable if self.staged == 0 => self.space = STAGING_BYTES,
             Kind::Pause => self.paused_until = Instant::now() + PAUSE,
             _ => return Err(malformed()),
         }
@@ -250,12 +250,12 @@ impl Duplex for StagedDuplex {
         }
         self.announce_pause();
         let mut count = bytes.len().min(STAGED_BYTES_MAX);
-        if count.min(self.room) >= STAGED_BYTES_MIN && Instant::now() >= self.paused_until {
+        if count.min(self.space) >= STAGED_BYTES_MIN && Instant::now() >= self.paused_until {
             let offset = (self.staged % STAGING_BYTES as u64) as usize;
-            count = count.min(self.room).min(STAGING_BYTES - offset);
+            count = count.min(self.space).min(STAGING_BYTES - offset);
             self.staging()?.stage(offset, &bytes[..count]);
             self.staged += count as u64;
-            self.room -= count;
+            self.space -= count;
             self.put(Kind::Staged, count, &[]);
         } else {
             self.put(Kind::Inline, count, &bytes[..count]);

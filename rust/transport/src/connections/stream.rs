@@ -10,7 +10,7 @@ use weft_sys::socket::Wait;
 use crate::connections::base_stream::BaseStream;
 use crate::connections::compression::{LinkWatch, RecordReader, RecordWriter};
 
-/// A connection. As under TLS, accepted bytes may still be here, and more may have arrived than a receive had room for.
+/// A connection. As under TLS, accepted bytes may still be here, and more may have arrived than a receive had space for.
 pub(crate) struct Stream {
     /// The connection beneath. Bytes must not be sent or received through it while that direction is compressed.
     pub base: BaseStream,
@@ -34,9 +34,9 @@ impl Stream {
         self.reader.is_none() && self.base.has_records()
     }
 
-    /// As [`BaseStream::plain`].
-    pub fn plain(&self) -> Option<&TcpStream> {
-        self.base.plain().filter(|_| self.reader.is_none())
+    /// As [`BaseStream::unencrypted`].
+    pub fn unencrypted(&self) -> Option<&TcpStream> {
+        self.base.unencrypted().filter(|_| self.reader.is_none())
     }
 
     /// As [`BaseStream::receive`].
@@ -72,10 +72,10 @@ impl Stream {
         }
     }
 
-    /// Sends compressed records, after `plain_bytes` that are sent as they are. Everything given before must have been
+    /// Sends compressed records, after `unencrypted_bytes` that are sent as they are. Everything given before must have been
     /// sent.
-    pub fn send_records(&mut self, plain_bytes: usize, watch: LinkWatch) {
-        self.writer = Some(Box::new(RecordWriter::new(plain_bytes, watch)));
+    pub fn send_records(&mut self, unencrypted_bytes: usize, watch: LinkWatch) {
+        self.writer = Some(Box::new(RecordWriter::new(unencrypted_bytes, watch)));
     }
 
     /// Ends the records that are sent, if they do not save time; returns the watch that may begin them again. Everything

@@ -58,8 +58,8 @@ impl TcpDriven {
                 return self.receive_whole(finished, budget, wait);
             }
             let limit = if large { HEADER_BYTES } else { INPUT_BYTES };
-            let room = Span::of(&mut self.receiver.input[self.receiver.end..limit]);
-            let Some(got) = self.receive_some(&[room], wait)? else { return Ok(false) };
+            let space = Span::of(&mut self.receiver.input[self.receiver.end..limit]);
+            let Some(got) = self.receive_some(&[space], wait)? else { return Ok(false) };
             *budget = budget.saturating_sub(got);
             self.receiver.end += got;
             if self.receiver.end < HEADER_BYTES {

@@ -154,11 +154,11 @@ impl TcpLane {
         }
         let proof = ClientProof::prove(&keys.hello_key, &hello, &server);
         let watch = LinkWatch::new(&self.connection.stream.base, identity.compression);
-        let is_plain = !self.connection.stream.base.is_encrypted();
+        let is_unencrypted = !self.connection.stream.base.is_encrypted();
         let features = FEATURES_ALWAYS
             | extra
             | if watch.is_some() { FEATURE_COMPRESSION } else { 0 }
-            | if is_plain && identity.has_checksums { FEATURE_CHECKSUMS } else { 0 };
+            | if is_unencrypted && identity.has_checksums { FEATURE_CHECKSUMS } else { 0 };
         let last =
             Header { offset: features, handle: damage::take_unreported(&server.name), ..hello_header(Hello::Proof) };
         let (head, _) = self.call(last, &proof.proof, deadline)?;
@@ -175,7 +175,7 @@ impl TcpLane {
             self.connection.agree_on_compression(watch);
         }
         self.connection.proved = Some((Arc::clone(&identity.keyring), keys.serial));
-        if is_plain {
+        if is_unencrypted {
             self.connection.unless_encrypted = Some(Arc::clone(&identity.encryption));
         }
         Ok(())

@@ -2,7 +2,7 @@
 //!
 //! A thread reads how much memory is available, more often when little is. If programs will soon have taken it, the
 //! thread drops blocks of caches, and then spills extents to the disk (see [`LentMemory`]). It does not wait for the
-//! disk: the kernel can reclaim a file's pages, and makes a program wait for them. When there has been room for a
+//! disk: the kernel can reclaim a file's pages, and makes a program wait for them. When there has been space for a
 //! while, the extents return to memory.
 //!
 //! The thread has real-time priority where that is allowed. With a share of a busy CPU, it frees memory at a fifth of the
@@ -51,7 +51,7 @@ const TAKEN_BYTES_PER_S_MAX: f64 = 8e9;
 /// A reading takes about 0.2 ms.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// How long there must be room before extents return. It doubles each time that they spill again soon, which keeps a
+/// How long there must be space before extents return. It doubles each time that they spill again soon, which keeps a
 /// program that runs every minute from wearing the disk.
 const CALM_FIRST: Duration = Duration::from_secs(10);
 const CALM_LONGEST: Duration = Duration::from_secs(600);
@@ -68,7 +68,7 @@ const PAUSE_AHEAD: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Spill,
-    /// There is room for extents that have spilled.
+    /// There is space for extents that have spilled.
     Unspill,
     Wait,
 }

@@ -518,7 +518,7 @@ mod tests {
             let at = parcel.content.windows(8).position(|bytes| bytes == from.to_le_bytes()).unwrap();
             [&parcel.content[..at], &to.to_le_bytes(), &parcel.content[at + 8..]].concat()
         };
-        // A mapping longer than its file, no room for the bitmap, and content that is not whole pages.
+        // A mapping longer than its file, no space for the bitmap, and content that is not whole pages.
         for (from, to) in [(4 * page, 5 * page), (4 * page, 3 * page + 1), (3 * page, 3 * page + 1)] {
             assert_eq!(take_over(&replaced(from, to), &parcel).unwrap_err().kind(), io::ErrorKind::InvalidData);
         }

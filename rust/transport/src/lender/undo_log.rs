@@ -97,7 +97,7 @@ impl UndoLog {
     /// Keeps one stripe, unless it is kept already.
     ///
     /// # Errors
-    /// `OutOfRange`, or `NoMemory` if the machine has no room.
+    /// `OutOfRange`, or `NoMemory` if the machine has no space.
     pub fn keep(&mut self, stripe: u32, content: &dyn Content) -> Result<(), Refusal> {
         let first = u64::from(stripe) * STRIPE_PAGES;
         if first >= content.pages() {

@@ -23,7 +23,7 @@ use crate::{Spin, Submission, TransportError};
 const CHECKED: Duration = Duration::from_millis(20);
 /// How long a lender may be unresponsive before another replica is asked. It is above TCP's shortest retransmission
 /// timeout, because the lender still sends what it was asked for. It doubles each time that a batch moves.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// Without a deadline: how long a lender may be unresponsive, and how long it may take for a request while bytes trickle.
 const UNRESPONSIVE_MAX: Duration = Duration::from_secs(7);
 const REQUEST_MAX: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ struct Lender {
 }
 
 impl Lender {
-    fn has_room(&self, requests_max: usize) -> bool {
+    fn has_space(&self, requests_max: usize) -> bool {
         self.in_flight < requests_max && self.window.is_none_or(|window| self.in_flight_bytes < window)
     }
 
@@ -239,7 +239,7 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Queues requests on every link that has room. Returns whether any are unanswered.
+    /// Queues requests on every link that has space. Returns whether any are unanswered.
     fn send(&mut self, now: Instant) -> bool {
         let mut is_waiting = false;
         for number in 0..self.batches.len() {
@@ -274,8 +274,8 @@ impl<'a> Exchange<'a> {
             None if batch.is_optional => return None,
             None => batch.homes[0],
             Some(_) if batch.homes.len() > 1 && self.policy == (Policy::FailOver { spreads: true }) => {
-                let has_room = |home: &usize| lender(*home).has_room(SPREAD_FIRST + lender(*home).answered);
-                responsive.filter(has_room).min_by_key(|home| lender(*home).in_flight)?
+                let has_space = |home: &usize| lender(*home).has_space(SPREAD_FIRST + lender(*home).answered);
+                responsive.filter(has_space).min_by_key(|home| lender(*home).in_flight)?
             }
             Some(preferred) => preferred,
         };
@@ -284,12 +284,12 @@ impl<'a> Exchange<'a> {
             .retrying
             .as_ref()
             .is_some_and(|retrying| now < retrying.2 || self.in_flight > lender(home).in_flight);
-        (!is_paused && lender(home).has_room(batch.in_flight_max)).then_some(home)
+        (!is_paused && lender(home).has_space(batch.in_flight_max)).then_some(home)
     }
 
     fn is_stalled(&self, batch: &Batch, home: usize, now: Instant) -> bool {
         let link = &self.links[self.homes.extents[home].lender];
-        link.as_ref().is_some_and(|link| link.silence(now) > PATIENCE * (1 << batch.moves.min(8)))
+        link.as_ref().is_some_and(|link| link.silence(now) > TIMEOUT * (1 << batch.moves.min(8)))
     }
 
     /// With a deadline, half of the time is left for another attempt.

@@ -40,7 +40,7 @@ pub(super) trait LinkRequest: Clone {
     /// The number of the extent that must be open for it.
     fn extent(&self) -> usize;
 
-    /// Its size if it is readahead, which waits for room in the link's window; otherwise 0.
+    /// Its size if it is readahead, which waits for space in the link's window; otherwise 0.
     fn paced_bytes(&self) -> u64 {
         0
     }
@@ -88,7 +88,7 @@ pub(super) struct Link<R: LinkRequest> {
     continuity: Continuity,
     /// Requests that wait for the connection or for the next `advance`.
     queue: Vec<R>,
-    /// Readahead that waits for room in the window.
+    /// Readahead that waits for space in the window.
     held: VecDeque<R>,
     /// The requests of each frame on the connection.
     requests: BTreeMap<u64, SmallVec<R, 1>>,

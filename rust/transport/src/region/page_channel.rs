@@ -29,11 +29,11 @@ use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};
 const CHECKED: Duration = Duration::from_millis(10);
 /// How long a lender may be unresponsive before another replica is asked: a few times what the last reply took, within
 /// these limits. Each further try may take twice as long.
-const PATIENCE_MIN: Duration = Duration::from_millis(50);
-const PATIENCE_MAX: Duration = Duration::from_secs(1);
-const PATIENCE_REPLIES: u32 = 4;
-/// How long a lender may be unresponsive before optional reads fail, as a multiple of the patience.
-const OPTIONAL_PATIENCES: u32 = 5;
+const TIMEOUT_MIN: Duration = Duration::from_millis(50);
+const TIMEOUT_MAX: Duration = Duration::from_secs(1);
+const TIMEOUT_REPLIES: u32 = 4;
+/// How long a lender may be unresponsive before optional reads fail, as a multiple of the timeout.
+const OPTIONAL_TIMEOUTS: u32 = 5;
 /// How long to wait for a layout with other lenders. The program looks for one within half a second.
 const NEWER_MAX: Duration = Duration::from_secs(5);
 
@@ -82,7 +82,7 @@ pub(crate) struct Channel {
     read_ahead: Vec<u64>,
     pending: BTreeMap<u64, Pending>,
     ended: Vec<Ended<Part>>,
-    patience: Duration,
+    timeout: Duration,
     next_check: Option<Instant>,
     last_link: u64,
 }
@@ -100,7 +100,7 @@ impl Channel {
             read_ahead,
             pending,
             ended,
-            patience: PATIENCE_MIN,
+            timeout: TIMEOUT_MIN,
             next_check: None,
             last_link: 0,
         }
@@ -147,7 +147,7 @@ impl Channel {
         let id = self.link_for(route, route.homes.extents[place.extent].lender, read.is_optional);
         let link = self.links.get_mut(&id).expect("it was found or made");
         if read.is_optional
-            && link.silence(now) > OPTIONAL_PATIENCES * self.patience
+            && link.silence(now) > OPTIONAL_TIMEOUTS * self.timeout
             && route.router.replicas(read.page) == 1
         {
             return done.push((read.id, Err(timed_out(link.name()))));
@@ -170,7 +170,7 @@ impl Channel {
         };
         let took = now.saturating_duration_since(routed_at);
         route.router.note_read(read.page, was_alone.then_some(took));
-        self.patience = (PATIENCE_REPLIES * took).clamp(PATIENCE_MIN, PATIENCE_MAX);
+        self.timeout = (TIMEOUT_REPLIES * took).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         let bytes = (read.count - zero_map.count_ones()) as usize * PAGE_BYTES;
         (read.id, Ok(PageReply { pages: read.into, zero_map, bytes, home: route.homes.name_of(extent) }))
     }
@@ -268,9 +268,9 @@ impl Channel {
         let waited = link.silence(now).min(now.saturating_duration_since(pending.routed_at));
         if is_outdated || pending.route.router.replicas(pending.read.page) > 1 {
             let tries = pending.failures.as_ref().map_or(0, |failures| failures.tries);
-            return waited > self.patience * (1 << tries.min(8));
+            return waited > self.timeout * (1 << tries.min(8));
         }
-        pending.read.is_optional && link.silence(now) > OPTIONAL_PATIENCES * self.patience
+        pending.read.is_optional && link.silence(now) > OPTIONAL_TIMEOUTS * self.timeout
     }
 }
 

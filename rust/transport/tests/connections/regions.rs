@@ -21,7 +21,7 @@ use crate::world::*;
 const STRIPE: u64 = 2 << 20;
 const PAGE: usize = 4096;
 
-/// Three lenders with unequal room: one band over all of them, then one over the last two.
+/// Three lenders with unequal space: one band over all of them, then one over the last two.
 struct World {
     servers: Vec<Server>,
     layout: Layout,

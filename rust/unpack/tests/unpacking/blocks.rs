@@ -179,8 +179,8 @@ fn invalid_fragments_are_refused() {
 fn unpack_refuses_other_buffer_sizes() {
     let block = Block::new(Ends { bounce_bytes: 32, target_bytes: 8 }, vec![fragment(0, 8, 0)]).unwrap();
     let mut target = [9; 8];
-    for (bounce, room) in [(16, 8), (48, 8), (32, 7)] {
-        let error = unpack(&block, &vec![1; bounce], &mut target[..room]).unwrap_err();
+    for (bounce, space) in [(16, 8), (48, 8), (32, 7)] {
+        let error = unpack(&block, &vec![1; bounce], &mut target[..space]).unwrap_err();
         assert!(matches!(error, BlockError::OtherMemory { .. }));
     }
     assert_eq!(target, [9; 8]);

@@ -40,7 +40,7 @@ unsafe impl Send for CompletionQueue {}
 unsafe impl Sync for CompletionQueue {}
 
 impl CompletionQueue {
-    /// A queue with room for `entries` completions. More outstanding work would break it.
+    /// A queue with space for `entries` completions. More outstanding work would break it.
     ///
     /// # Errors
     /// The kernel's.

@@ -22,7 +22,7 @@ const PROCESSES_MAX: u32 = 127;
 /// How many numbers each process has for queue pairs, keys and the rest.
 pub const NUMBERS_EACH: u32 = 1 << 17;
 /// After this time without an acknowledgement, a device gives a packet up.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// The size of a request's head and of an answer's.
 const HEAD_BYTES: usize = 48;
 
@@ -104,8 +104,8 @@ fn exchange(owner: u32, asked: &Asked, data: &[u8]) -> Option<(u32, Vec<u8>)> {
         None => {
             let (folder, _) = NUMBER.as_ref()?;
             let stream = UnixStream::connect(folder.join(owner.to_string())).ok()?;
-            stream.set_read_timeout(Some(PATIENCE)).ok()?;
-            stream.set_write_timeout(Some(PATIENCE)).ok()?;
+            stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+            stream.set_write_timeout(Some(TIMEOUT)).ok()?;
             stream
         }
     };

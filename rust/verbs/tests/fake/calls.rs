@@ -128,11 +128,11 @@ pub(super) unsafe extern "C" fn query_gid(context: *mut ibv_context, _: u8, inde
 pub(super) unsafe extern "C" fn query_gid_table(
     context: *mut ibv_context,
     entries: *mut ibv_gid_entry,
-    room: usize,
+    space: usize,
     _: u32,
     size: usize,
 ) -> isize {
-    assert!(room >= 3 && size == std::mem::size_of::<ibv_gid_entry>());
+    assert!(space >= 3 && size == std::mem::size_of::<ibv_gid_entry>());
     let real = wire().devices[unsafe { device_of(context) }].gid;
     // The first is of another kind, the second for RoCE v1: only the third is suitable.
     for (index, (gid, kind)) in [([0xfe; 16], 1), (real, 1), (real, IBV_GID_TYPE_ROCE_V2)].into_iter().enumerate() {
@@ -372,10 +372,10 @@ pub(super) unsafe extern "C" fn get_async_event(context: *mut ibv_context, event
 
 pub(super) unsafe extern "C" fn ack_async_event(_: *mut ibv_async_event) {}
 
-pub(super) unsafe extern "C" fn poll_cq(cq: *mut ibv_cq, room: c_int, into: *mut ibv_wc) -> c_int {
+pub(super) unsafe extern "C" fn poll_cq(cq: *mut ibv_cq, space: c_int, into: *mut ibv_wc) -> c_int {
     let mut wire = wire();
     let queue = wire.queues.get_mut(&(cq as usize)).expect("a live queue");
-    let count = queue.queue.len().min(usize::try_from(room).unwrap());
+    let count = queue.queue.len().min(usize::try_from(space).unwrap());
     for (index, completion) in queue.queue.drain(..count).enumerate() {
         unsafe { *into.add(index) = completion };
     }

@@ -133,10 +133,10 @@ pub unsafe extern "C" fn ibv_get_device_list(count: *mut c_int) -> *mut *mut ibv
 pub unsafe extern "C" fn _ibv_query_gid_table(
     context: *mut ibv_context,
     entries: *mut ibv_gid_entry,
-    room: usize,
+    space: usize,
     flags: u32,
     entry_bytes: usize,
 ) -> isize {
     let listed = TABLE.query_gid_table.expect("the table has it");
-    unsafe { listed(context, entries, room, flags, entry_bytes) }
+    unsafe { listed(context, entries, space, flags, entry_bytes) }
 }

@@ -16,64 +16,64 @@ Call = Callable[[Any], Any]
 """Takes a file system, or the root of a mount."""
 
 
-def content_call(chance: random.Random, tree: Tree, root: str) -> Call:
+def content_call(rng: random.Random, tree: Tree, root: str) -> Call:
     """A call that opens a file, and so gets its current content whatever the TTL."""
     path, size = f"{root}/{(name := tree.likely_file())}", _size(tree.root / name)
     # Sources disagree about empty ranges and those beyond the end.
-    first = chance.randrange(size or 1)
-    last = chance.randint(first + 1, size + 5)
-    start = chance.choice([None, first, first - size]) if size else None
-    end = chance.choice([None, last, last - size if last < size else None]) if size else None
-    tuning = chance.choice([{}, {"block_size": 70_000}, {"cache_type": "none"}])
+    first = rng.randrange(size or 1)
+    last = rng.randint(first + 1, size + 5)
+    start = rng.choice([None, first, first - size]) if size else None
+    end = rng.choice([None, last, last - size if last < size else None]) if size else None
+    tuning = rng.choice([{}, {"block_size": 70_000}, {"cache_type": "none"}])
     calls = [
         partial(_method, "cat_file", [path], {}),
         partial(_method, "cat_file", [path], {"start": start, "end": end}),
-        partial(_method, "read_text", [path], {"encoding": "latin-1", "newline": chance.choice([None, ""])}),
+        partial(_method, "read_text", [path], {"encoding": "latin-1", "newline": rng.choice([None, ""])}),
         partial(_method, "head", [path], {"size": last}),
     ]
     if size:
         calls += [
             partial(_method, "cat_ranges", [[path, path], [0, first], [1, last]], {"on_error": "raise"}),
             partial(_method, "tail", [path], {"size": last}),
-            partial(_method, "read_block", [path, first, last - first], {"delimiter": chance.choice([None, b"\n"])}),
+            partial(_method, "read_block", [path, first, last - first], {"delimiter": rng.choice([None, b"\n"])}),
             partial(_read_pieces, path, tuning, [(first, 0, last - first), (-1, 2, 5), (-size, 1, 300_000)]),
         ]
     if size and root.startswith("http"):
         calls.append(partial(_method, "cat_file", [path], {"headers": {"Range": f"bytes={first}-"}}))
-    return chance.choice(calls)
+    return rng.choice(calls)
 
 
-def metadata_call(chance: random.Random, tree: Tree, root: str) -> Call:
+def metadata_call(rng: random.Random, tree: Tree, root: str) -> Call:
     """A call that depends on listings or attributes."""
     file, folder = f"{root}/{tree.likely_file()}", f"{root}/{tree.any_folder()}"
-    path, depth = chance.choice([file, folder, folder]), {"maxdepth": chance.choice([None, None, 1, 2])}
-    pattern = f"{root}/{chance.choice(['*', '*/*.csv', '**', '**/x*', '[ab]/*', 'a/?.csv', '*/'])}"
-    detail, withdirs = chance.random() < 0.5, chance.random() < 0.5
+    path, depth = rng.choice([file, folder, folder]), {"maxdepth": rng.choice([None, None, 1, 2])}
+    pattern = f"{root}/{rng.choice(['*', '*/*.csv', '**', '**/x*', '[ab]/*', 'a/?.csv', '*/'])}"
+    detail, withdirs = rng.random() < 0.5, rng.random() < 0.5
     # With both flags, a local scan follows links as pyarrow's does.
     scan = depth | {"withdirs": withdirs, "detail": detail and not (withdirs and root.startswith("/"))}
-    return chance.choice(
+    return rng.choice(
         [
-            partial(_method, chance.choice(["exists", "lexists", "isfile", "isdir"]), [path], {}),
+            partial(_method, rng.choice(["exists", "lexists", "isfile", "isdir"]), [path], {}),
             partial(_method, "info", [path], {}),
             partial(_method, "size", [file], {}),
-            partial(_method, "ls", [path], {"detail": detail} | chance.choice([{}, {}, {"refresh": True}])),
+            partial(_method, "ls", [path], {"detail": detail} | rng.choice([{}, {}, {"refresh": True}])),
             partial(_method, "find", [path], scan),
             partial(_method, "glob", [pattern], depth | {"detail": detail}),
             partial(_method, "expand_path", [pattern], depth | {"recursive": withdirs}),
             partial(_method, "du", [folder], depth | {"total": detail}),
-            partial(_method, "cat", [chance.choice([file, [file, f"{root}/keep"], f"{root}/*/*.csv"])], {}),
+            partial(_method, "cat", [rng.choice([file, [file, f"{root}/keep"], f"{root}/*/*.csv"])], {}),
             partial(_walk, folder, depth),
             partial(_get, file),
         ]
     )
 
 
-def kernel_call(chance: random.Random, tree: Tree) -> Call:
+def kernel_call(rng: random.Random, tree: Tree) -> Call:
     """A call on a folder. It follows links, because a mount may show one as its target."""
     file, folder = tree.likely_file(), tree.any_folder()
-    offset, count = (chance.randrange(_size(tree.root / file) + 5) for _ in "12")
-    read = partial(_read, file, chance.choice(["read", "pread", "mmap"]), offset, count)
-    return chance.choice([read, read, partial(_stat, chance.choice([file, folder])), partial(_scan, folder)])
+    offset, count = (rng.randrange(_size(tree.root / file) + 5) for _ in "12")
+    read = partial(_read, file, rng.choice(["read", "pread", "mmap"]), offset, count)
+    return rng.choice([read, read, partial(_stat, rng.choice([file, folder])), partial(_scan, folder)])
 
 
 def _size(path: Path) -> int:

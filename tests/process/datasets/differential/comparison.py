@@ -24,10 +24,8 @@ _CHANGES = 6
 class Comparison:
     """`mounter` runs `mounts_on_request.py`, or is None where there is no FUSE."""
 
-    def __init__(
-        self, pool: Pool, source: Published, chance: random.Random, mounter: Child | None, point: Path
-    ) -> None:
-        self._pool, self._source, self._tree, self._chance = pool, source, source.tree, chance
+    def __init__(self, pool: Pool, source: Published, rng: random.Random, mounter: Child | None, point: Path) -> None:
+        self._pool, self._source, self._tree, self._rng = pool, source, source.tree, rng
         self._mounter, self._point, self._history = mounter, point, [source.url]
         self._fresh, self._root = self._cached(ttl=_NO_TTL_S)
 
@@ -38,13 +36,13 @@ class Comparison:
                 with self._files_held_open():
                     self._history.append(self._tree.change())
                     self._source.publish()
-                    time.sleep(self._chance.choice([0.2, 1, 1]) * SETTLED_NS / 1e9)  # A record lasts at least 1 ms.
-                    self._compare(content_call(self._chance, self._tree, self._root), self._source.direct(), lasting)
-                    if (system := self._chance.choice([self._fresh, lasting])) is lasting:
+                    time.sleep(self._rng.choice([0.2, 1, 1]) * SETTLED_NS / 1e9)  # A record lasts at least 1 ms.
+                    self._compare(content_call(self._rng, self._tree, self._root), self._source.direct(), lasting)
+                    if (system := self._rng.choice([self._fresh, lasting])) is lasting:
                         system.invalidate_cache()
                     self._compare_calls(system)
         # The source no longer changes, so everything may be cached.
-        immutable = self._chance.random() < 0.7
+        immutable = self._rng.random() < 0.7
         with self._mounted(_LONG_TTL_S + 1, immutable):
             system = self._cached(ttl=_LONG_TTL_S + 1, immutable=immutable)[0]
             for _ in range(3):
@@ -56,15 +54,15 @@ class Comparison:
 
     def _compare_calls(self, system: Any) -> None:
         for choose in (content_call, metadata_call):
-            self._compare(choose(self._chance, self._tree, self._root), self._source.direct(), system)
-        call = kernel_call(self._chance, self._tree)
+            self._compare(choose(self._rng, self._tree, self._root), self._source.direct(), system)
+        call = kernel_call(self._rng, self._tree)
         if self._mounter:
             self._compare(call, self._tree.root, self._point)
 
     def _compare(self, call: Call, direct: Any, cached: Any) -> None:
         expected = _outcome(call, direct)
-        if self._source.failures and self._chance.random() < 0.25:
-            with self._source.server.failing(status := self._chance.choice(self._source.failures)):
+        if self._source.failures and self._rng.random() < 0.25:
+            with self._source.server.failing(status := self._rng.choice(self._source.failures)):
                 got = _outcome(call, cached)
                 if isinstance(got, Exception) and not isinstance(got, FileNotFoundError):
                     is_right = True

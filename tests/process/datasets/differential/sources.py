@@ -20,12 +20,10 @@ class Published:
     url: str
     failures: tuple[int, ...] = ()
 
-    def __init__(self, folder: Path, chance: random.Random, server: Nginx | None) -> None:
+    def __init__(self, folder: Path, rng: random.Random, server: Nginx | None) -> None:
         # nginx's validators have only the size and the time, so it cannot report a change that keeps both.
-        self.tree = Tree(
-            folder, chance, has_any_link=isinstance(self, Folder), has_equal_times=not isinstance(self, Site)
-        )
-        self.server, self._folder, self._chance = server, folder, chance
+        self.tree = Tree(folder, rng, has_any_link=isinstance(self, Folder), has_equal_times=not isinstance(self, Site))
+        self.server, self._folder, self._rng = server, folder, rng
         self._set_up()
         self.publish()
 
@@ -49,7 +47,7 @@ class Site(Published):
     failures = FAILURES
 
     def _set_up(self) -> None:
-        variant = self._chance.choice(["plain", "plain", "no-etag", "no-validator"])
+        variant = self._rng.choice(["plain", "plain", "no-etag", "no-validator"])
         self.url = f"{self.server.url}/{variant}/{self._folder.name}/root"
 
 
@@ -59,7 +57,7 @@ class Bucket(Published):
 
     def _set_up(self) -> None:
         self.url, self._objects = f"s3://data/{self._folder.name}/root", {}
-        self._has_clash = self._chance.random() < 0.3
+        self._has_clash = self._rng.random() < 0.3
 
     def direct(self) -> Any:
         return fsspec.filesystem("s3", use_listings_cache=False)
@@ -78,18 +76,18 @@ class Archive(Published):
     """A ZIP or tar file, on nginx if there is a server."""
 
     def _set_up(self) -> None:
-        self._path, self._times = self._folder / f"set.{self._chance.choice(['zip', 'tar'])}", itertools.count(10**9)
+        self._path, self._times = self._folder / f"set.{self._rng.choice(['zip', 'tar'])}", itertools.count(10**9)
         place = f"{self.server.url}/plain/{self._folder.name}" if self.server else f"file://{self._folder}"
         self.url = f"{self._path.suffix[1:]}://root::{place}/{self._path.name}"
         self.failures = FAILURES if self.server else ()
 
     def publish(self) -> None:
-        written = self._chance.choice([self._path, self._folder / "new"])
+        written = self._rng.choice([self._path, self._folder / "new"])
         if self._path.suffix == ".tar":
             with tarfile.open(written, "w", dereference=True) as tar:
                 tar.add(self.tree.root, "root")
         else:
-            with zipfile.ZipFile(written, "w", self._chance.choice([0, zipfile.ZIP_DEFLATED]), compresslevel=0) as file:
+            with zipfile.ZipFile(written, "w", self._rng.choice([0, zipfile.ZIP_DEFLATED]), compresslevel=0) as file:
                 for name in self.tree.files():
                     file.write(self.tree.root / name, f"root/{name}")
         os.utime(written, (0, next(self._times) if self.server else 0))

@@ -61,7 +61,7 @@ def parse_places(cursor: Cursor, layer: str) -> dict[str, int]:
     return places
 
 
-def spell_places(places: Places) -> str:
+def format_places(places: Places) -> str:
     """The cursor for these positions."""
     return ",".join(f"{sign}={height}" for sign, height in sorted(places.items()))
 

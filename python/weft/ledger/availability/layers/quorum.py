@@ -38,7 +38,7 @@ from weft.ledger.availability.layer import (
     commit_to,
 )
 from weft.ledger.availability.layers.concurrent_fetches import Listed, end_all, fetch_listed
-from weft.ledger.availability.layers.merged_listing import merge, parse_places, spell_places
+from weft.ledger.availability.layers.merged_listing import format_places, merge, parse_places
 from weft.ledger.availability.layers.validator import Validator, ValidatorVote
 from weft.ledger.availability.layers.validator_copies import CopyCheck
 from weft.ledger.availability.layers.validator_reads import QuorumReader
@@ -128,8 +128,8 @@ class QuorumLayer:
             while pending and not ballot.is_won and not (ballot.is_lost and ballot.is_kept_perhaps):
                 # The quorum failed, and no validator is known to have the blob. A short wait may make certain that none
                 # has.
-                patience_s = LAYER_SLOW_MS / 1_000 if ballot.is_lost else None
-                done, _ = await asyncio.wait(pending, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+                timeout_s = LAYER_SLOW_MS / 1_000 if ballot.is_lost else None
+                done, _ = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
                 if not done:
                     break
                 for task in done:
@@ -162,7 +162,7 @@ class QuorumLayer:
                 for line in merged.lines
             ]
         )
-        return Scan(kept, Cursor(spell_places(merged.places)) if merged.places else after, merged.is_end, damaged)
+        return Scan(kept, Cursor(format_places(merged.places)) if merged.places else after, merged.is_end, damaged)
 
     async def probe(self) -> LayerHealth:
         """Check whether enough validators answer for a put, counted like votes: by key and by name."""

@@ -59,8 +59,8 @@ class QuorumReader:
                     if waiting:
                         validator = waiting.pop()
                         asked.add(asyncio.ensure_future(validator.get(commitment, self._timeout_ms)))
-                    patience_s = LAYER_SLOW_MS / 1_000 if waiting else None
-                    done, asked = await asyncio.wait(asked, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+                    timeout_s = LAYER_SLOW_MS / 1_000 if waiting else None
+                    done, asked = await asyncio.wait(asked, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
                     for task in done:
                         match task.exception():
                             case None:
@@ -102,8 +102,8 @@ class QuorumReader:
         try:
             while pending:
                 is_enough = len(answers) >= self._reads_min
-                patience_s = wait_for_others_ms / 1_000 if is_enough else None
-                done, pending = await asyncio.wait(pending, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+                timeout_s = wait_for_others_ms / 1_000 if is_enough else None
+                done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
                 if not done:
                     break
                 for task in done:

@@ -45,7 +45,7 @@ HEAD_BYTES: Final = _HEAD.size + _CRC.size
 _SEARCH_BYTES: Final = 1 << 20
 _HEIGHT_MAX: Final = 2**53 - 1
 """The largest height that a list can contain. No witness gets this far."""
-_OUT_OF_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_OUT_OF_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class BlobEntry(NamedTuple):
@@ -196,7 +196,7 @@ class BlobLog:
                 view, offset = view[count:], offset + count
         except OSError as error:
             self._take_back()
-            why = "the disk is full" if error.errno in _OUT_OF_ROOM else str(error.strerror)
+            why = "the disk is full" if error.errno in _OUT_OF_SPACE else str(error.strerror)
             raise LayerFailed(f"could not write to {self.path}: {why}") from error
         try:
             os.fsync(self._file)

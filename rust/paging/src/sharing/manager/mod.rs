@@ -12,14 +12,14 @@ use super::{MEMBERS_MAX, Peer, Roster, Serial, Terms};
 use crate::page_bits::bits_of;
 use transactions::{Request, Transaction};
 
-/// A set of members, with one bit for each seat.
-type Seats = u64;
+/// A set of members, with one bit for each member index.
+type MemberSet = u64;
 
 /// What the manager knows of a page.
 #[derive(Clone, Copy, Default)]
 struct Entry {
     /// Without any, a touched page is lost.
-    holders: Seats,
+    holders: MemberSet,
     /// The node that wrote or claimed it last. A new manager does not know that.
     owner: Option<u16>,
     /// Whether some member has no implicit copy of it.
@@ -27,7 +27,7 @@ struct Entry {
 }
 
 /// A member that has sent its hello.
-struct Seat {
+struct Member {
     peer: Peer,
     stage: Stage,
 }
@@ -37,7 +37,7 @@ enum Stage {
     Reported(Report),
     Applying,
     /// These members have not seen its application yet.
-    Announced(Seats),
+    Announced(MemberSet),
     Joined,
     /// It is handing its pages over.
     Leaving,
@@ -51,7 +51,7 @@ enum Phase {
     /// Its own member has left, and the transactions in progress are ending.
     Draining,
     /// These members may not have received its last page yet.
-    Retiring(Seats),
+    Retiring(MemberSet),
     Retired,
 }
 
@@ -59,9 +59,9 @@ pub struct Manager {
     terms: Terms,
     own: Serial,
     phase: Phase,
-    seats: [Option<Seat>; MEMBERS_MAX],
+    members: [Option<Member>; MEMBERS_MAX],
     /// Those that take part in transactions.
-    joined: Seats,
+    joined: MemberSet,
     pages: PageTable<Entry>,
     /// By their first page.
     running: BTreeMap<u64, Transaction>,
@@ -79,7 +79,7 @@ impl Manager {
             terms,
             own,
             phase: Phase::Waiting,
-            seats: [const { None }; MEMBERS_MAX],
+            members: [const { None }; MEMBERS_MAX],
             joined: 0,
             pages: PageTable::new(),
             running: BTreeMap::new(),
@@ -103,34 +103,34 @@ impl Manager {
 
     /// Whether a member has sent its hello.
     pub fn knows(&self, serial: Serial) -> bool {
-        self.seat_of(serial).is_some()
+        self.index_of(serial).is_some()
     }
 
     /// The nodes whose replies are outstanding.
     pub fn awaited(&self) -> impl Iterator<Item = u32> {
-        let seats = self.running.values().fold(0, |seats, transaction| seats | transaction.awaited);
-        let unseen = |seat: &Seat| if let Stage::Announced(unseen) = seat.stage { unseen } else { 0 };
-        let seats = self.seats.iter().flatten().fold(seats, |seats, seat| seats | unseen(seat));
-        bits_of(seats).map(|seat| self.peer(seat).node)
+        let members = self.running.values().fold(0, |members, transaction| members | transaction.awaited);
+        let unseen = |member: &Member| if let Stage::Announced(unseen) = member.stage { unseen } else { 0 };
+        let members = self.members.iter().flatten().fold(members, |members, member| members | unseen(member));
+        bits_of(members).map(|index| self.peer(index).node)
     }
 
     /// Handles a frame of a live member. The `roster` includes that of a hello.
     pub fn receive(&mut self, from: &Peer, frame: ToManager, roster: &Roster) {
-        let Some(seat) = self.seat_of(from.serial) else {
+        let Some(index) = self.index_of(from.serial) else {
             if let (ToManager::Hello { report, .. }, Some(free)) =
-                (frame, self.seats.iter_mut().find(|seat| seat.is_none()))
+                (frame, self.members.iter_mut().find(|member| member.is_none()))
             {
-                *free = Some(Seat { peer: *from, stage: report.map_or(Stage::Applying, Stage::Reported) });
+                *free = Some(Member { peer: *from, stage: report.map_or(Stage::Applying, Stage::Reported) });
                 self.advance_members(roster);
             }
             return;
         };
         match frame {
             ToManager::Hello { .. } | ToManager::Left => {}
-            ToManager::Ask { id, want, pages } => self.enqueue(Request { seat: Some(seat), id, want, pages }),
-            ToManager::Released { page, found, keeps } => self.released(seat, page, found, keeps),
-            ToManager::Seen { serial } => self.seen(seat, serial),
-            ToManager::Leaving => self.begin_leaving(seat),
+            ToManager::Ask { id, want, pages } => self.enqueue(Request { index: Some(index), id, want, pages }),
+            ToManager::Released { page, found, keeps } => self.released(index, page, found, keeps),
+            ToManager::Seen { serial } => self.seen(index, serial),
+            ToManager::Leaving => self.begin_leaving(index),
         }
         self.advance_members(roster);
     }
@@ -140,16 +140,16 @@ impl Manager {
         if !self.is_waiting() || !roster.members.iter().all(|peer| self.knows(peer.serial)) {
             return;
         }
-        self.joined = self.seats_where(|stage| matches!(stage, Stage::Reported(_)));
-        for seat in bits_of(self.joined) {
-            let Stage::Reported(report) = std::mem::replace(self.stage(seat), Stage::Joined) else { continue };
+        self.joined = self.members_where(|stage| matches!(stage, Stage::Reported(_)));
+        for index in bits_of(self.joined) {
+            let Stage::Reported(report) = std::mem::replace(self.stage(index), Stage::Joined) else { continue };
             let held = report.held.into_iter().flatten().map(|page| (page, true));
             for (page, is_held) in held.chain(report.missing.into_iter().flatten().map(|page| (page, false))) {
                 let entry = self.pages.entry(page);
                 if !std::mem::replace(&mut entry.is_touched, true) {
                     entry.holders = self.joined;
                 }
-                entry.holders &= !(u64::from(!is_held) << seat);
+                entry.holders &= !(u64::from(!is_held) << index);
             }
         }
         self.phase = Phase::Serving;
@@ -161,53 +161,54 @@ impl Manager {
     /// Removes members that are no longer in the `roster`. Unless they `have_died`, they have handed their pages over.
     pub fn remove(&mut self, gone: &[Peer], have_died: bool, roster: &Roster) {
         self.vacated.extend(gone.iter().filter(|_| have_died).map(|peer| peer.node));
-        let seats = gone.iter().filter_map(|peer| self.seat_of(peer.serial)).fold(0, |seats, seat| seats | 1 << seat);
+        let members =
+            gone.iter().filter_map(|peer| self.index_of(peer.serial)).fold(0, |members, index| members | 1 << index);
         // Members must learn of a death before the next recall, because it makes blank pages doubtful.
-        let could_write = have_died && seats & self.joined != 0;
-        self.vacate(seats);
+        let could_write = have_died && members & self.joined != 0;
+        self.vacate(members);
         if could_write {
             self.broadcast(&ToMember::Members { roster: roster.clone() });
         } else {
             gone.iter().for_each(|peer| self.broadcast(&ToMember::Departed { serial: peer.serial }));
         }
-        self.withdraw(seats);
+        self.withdraw(members);
         self.advance_members(roster);
     }
 
     /// Removes this manager's own member, which has handed its pages over, and then passes the range on.
     pub fn retire(&mut self, roster: &Roster) {
-        let seats = self.seat_of(self.own).map_or(0, |seat| 1 << seat);
+        let members = self.index_of(self.own).map_or(0, |index| 1 << index);
         self.phase = Phase::Draining;
-        self.vacate(seats);
-        self.withdraw(seats);
+        self.vacate(members);
+        self.withdraw(members);
         self.advance_members(roster);
     }
 
-    fn vacate(&mut self, seats: Seats) {
-        bits_of(seats).for_each(|seat| self.seats[seat as usize] = None);
-        self.joined &= !seats;
-        for seat in self.seats.iter_mut().flatten() {
-            if let Stage::Announced(unseen) = &mut seat.stage {
-                *unseen &= !seats;
+    fn vacate(&mut self, members: MemberSet) {
+        bits_of(members).for_each(|index| self.members[index as usize] = None);
+        self.joined &= !members;
+        for member in self.members.iter_mut().flatten() {
+            if let Stage::Announced(unseen) = &mut member.stage {
+                *unseen &= !members;
             }
         }
         if let Phase::Retiring(unseen) = &mut self.phase {
-            *unseen &= !seats;
+            *unseen &= !members;
         }
     }
 
     /// A member leaves only once the manager serves, and repeats the frame when it is told of the members.
-    fn begin_leaving(&mut self, seat: u32) {
-        if self.joined >> seat & 1 == 1 {
-            *self.stage(seat) = Stage::Leaving;
-            self.send(seat, ToMember::Proceed);
+    fn begin_leaving(&mut self, index: u32) {
+        if self.joined >> index & 1 == 1 {
+            *self.stage(index) = Stage::Leaving;
+            self.send(index, ToMember::Proceed);
         }
     }
 
     fn seen(&mut self, by: u32, serial: Serial) {
         if let (Phase::Retiring(unseen), true) = (&mut self.phase, serial == self.own) {
             *unseen &= !(1 << by);
-        } else if let Some(Stage::Announced(unseen)) = self.seat_of(serial).map(|seat| self.stage(seat)) {
+        } else if let Some(Stage::Announced(unseen)) = self.index_of(serial).map(|index| self.stage(index)) {
             *unseen &= !(1 << by);
         }
     }
@@ -215,10 +216,10 @@ impl Manager {
     /// Takes the next steps of joins and of retirement.
     fn advance_members(&mut self, roster: &Roster) {
         if self.phase == Phase::Serving {
-            bits_of(!self.joined & self.seats_where(|_| true)).for_each(|seat| self.admit(seat, roster));
+            bits_of(!self.joined & self.members_where(|_| true)).for_each(|index| self.admit(index, roster));
         }
         if self.phase == Phase::Draining && self.running.is_empty() {
-            bits_of(self.joined).for_each(|seat| self.send(seat, ToMember::Retiring));
+            bits_of(self.joined).for_each(|index| self.send(index, ToMember::Retiring));
             self.phase = Phase::Retiring(self.joined);
         }
         if self.phase == Phase::Retiring(0) {
@@ -227,57 +228,57 @@ impl Manager {
         }
     }
 
-    fn admit(&mut self, seat: u32, roster: &Roster) {
+    fn admit(&mut self, index: u32, roster: &Roster) {
         // If all are leaving, their pages have no heir. The applicant waits, and then starts an empty range.
         if self.joined != 0 && self.staying() == 0 {
             return;
         }
-        if let Stage::Applying = self.stage(seat) {
-            let serial = self.peer(seat).serial;
+        if let Stage::Applying = self.stage(index) {
+            let serial = self.peer(index).serial;
             bits_of(self.joined)
                 .for_each(|other| self.send(other, ToMember::Joining { roster: roster.clone(), serial }));
-            *self.stage(seat) = Stage::Announced(self.joined);
+            *self.stage(index) = Stage::Announced(self.joined);
         }
-        if let Stage::Announced(0) = self.stage(seat) {
-            *self.stage(seat) = Stage::Joined;
-            self.joined |= 1 << seat;
+        if let Stage::Announced(0) = self.stage(index) {
+            *self.stage(index) = Stage::Joined;
+            self.joined |= 1 << index;
             let touched = self.pages.runs(|_, entry| entry.is_touched);
-            self.send(seat, ToMember::Welcome { roster: roster.clone(), touched });
+            self.send(index, ToMember::Welcome { roster: roster.clone(), touched });
         }
     }
 
     /// The members that can inherit pages.
-    fn staying(&self) -> Seats {
-        self.seats_where(|stage| matches!(stage, Stage::Joined))
+    fn staying(&self) -> MemberSet {
+        self.members_where(|stage| matches!(stage, Stage::Joined))
     }
 
-    fn seats_where(&self, matches: impl Fn(&Stage) -> bool) -> Seats {
-        let bit = |seat: &Option<Seat>| u64::from(seat.as_ref().is_some_and(|seat| matches(&seat.stage)));
-        self.seats.iter().rev().fold(0, |seats, seat| seats << 1 | bit(seat))
+    fn members_where(&self, matches: impl Fn(&Stage) -> bool) -> MemberSet {
+        let bit = |member: &Option<Member>| u64::from(member.as_ref().is_some_and(|member| matches(&member.stage)));
+        self.members.iter().rev().fold(0, |members, member| members << 1 | bit(member))
     }
 
-    fn seat_of(&self, serial: Serial) -> Option<u32> {
+    fn index_of(&self, serial: Serial) -> Option<u32> {
         (0..)
-            .zip(&self.seats)
-            .find(|(_, seat)| seat.as_ref().is_some_and(|seat| seat.peer.serial == serial))
-            .map(|(seat, _)| seat)
+            .zip(&self.members)
+            .find(|(_, member)| member.as_ref().is_some_and(|member| member.peer.serial == serial))
+            .map(|(index, _)| index)
     }
 
-    fn peer(&self, seat: u32) -> &Peer {
-        &self.seats[seat as usize].as_ref().expect("only taken seats are in sets").peer
+    fn peer(&self, index: u32) -> &Peer {
+        &self.members[index as usize].as_ref().expect("only present members are in sets").peer
     }
 
-    fn stage(&mut self, seat: u32) -> &mut Stage {
-        &mut self.seats[seat as usize].as_mut().expect("only taken seats are in sets").stage
+    fn stage(&mut self, index: u32) -> &mut Stage {
+        &mut self.members[index as usize].as_mut().expect("only present members are in sets").stage
     }
 
-    fn send(&mut self, seat: u32, frame: ToMember) {
-        self.outbox.push_back((self.peer(seat).serial, frame));
+    fn send(&mut self, index: u32, frame: ToMember) {
+        self.outbox.push_back((self.peer(index).serial, frame));
     }
 
     fn broadcast(&mut self, frame: &ToMember) {
         if !self.is_waiting() {
-            self.outbox.extend(self.seats.iter().flatten().map(|seat| (seat.peer.serial, frame.clone())));
+            self.outbox.extend(self.members.iter().flatten().map(|member| (member.peer.serial, frame.clone())));
         }
     }
 }

@@ -5,14 +5,14 @@
 
 use std::ops::Range;
 
-use super::{Entry, Manager, Phase, Seats};
+use super::{Entry, Manager, MemberSet, Phase};
 use crate::page_bits::bits_of;
 use crate::sharing::frames::{Action, Answer, Content, Found, Recall, ToMember, Want};
 use crate::sharing::{Bytes, Mode};
 
 pub(super) struct Request {
     /// `None` once the member is gone.
-    pub seat: Option<u32>,
+    pub index: Option<u32>,
     pub id: u64,
     pub want: Want,
     pub pages: Range<u64>,
@@ -25,7 +25,7 @@ pub(super) struct Transaction {
     has_recalled: bool,
     has_bequeathed: bool,
     /// The members whose replies are outstanding.
-    pub awaited: Seats,
+    pub awaited: MemberSet,
     /// The first holder that has replied with a written page.
     writer: Option<Writer>,
     /// Whether one has replied with a blank page, and whether a dead member may have written it all the same.
@@ -34,21 +34,21 @@ pub(super) struct Transaction {
 }
 
 struct Writer {
-    seats: Seats,
+    members: MemberSet,
     /// The page's owner at that time.
     owner: u32,
     bytes: Option<Bytes>,
 }
 
 enum Step {
-    Recall { from: Seats, action: Action, wants_bytes: bool },
+    Recall { from: MemberSet, action: Action, wants_bytes: bool },
     Grant { is_exclusive: bool },
     Answer(Answer),
 }
 
 impl Transaction {
-    fn own(&self) -> Seats {
-        self.request.seat.map_or(0, |seat| 1 << seat)
+    fn own(&self) -> MemberSet {
+        self.request.index.map_or(0, |index| 1 << index)
     }
 
     /// The page's content, as far as the replies tell it.
@@ -74,15 +74,15 @@ impl Manager {
         self.start_waiting(page..page + 1);
     }
 
-    pub(super) fn released(&mut self, seat: u32, page: u64, found: Found, keeps: bool) {
-        let node = self.peer(seat).node;
-        let has_owner = self.owner_seat(self.pages.get(page)).is_some();
-        let Some(transaction) = self.running.get_mut(&page).filter(|running| running.awaited >> seat & 1 == 1) else {
+    pub(super) fn released(&mut self, index: u32, page: u64, found: Found, keeps: bool) {
+        let node = self.peer(index).node;
+        let has_owner = self.owner_index(self.pages.get(page)).is_some();
+        let Some(transaction) = self.running.get_mut(&page).filter(|running| running.awaited >> index & 1 == 1) else {
             return;
         };
-        transaction.awaited &= !(1 << seat);
+        transaction.awaited &= !(1 << index);
         let entry = self.pages.entry(page);
-        entry.holders &= !(u64::from(!keeps) << seat);
+        entry.holders &= !(u64::from(!keeps) << index);
         match (found, &mut transaction.writer) {
             (Found::Nothing, _) => {}
             (Found::Blank, _) => transaction.is_blank = true,
@@ -93,29 +93,29 @@ impl Manager {
                 let owner =
                     entry.owner.filter(|_| self.terms.mode == Mode::Coherent && has_owner).map_or(node, u32::from);
                 entry.owner = Some(owner as u16);
-                *writer = Some(Writer { seats: 1 << seat, owner, bytes });
+                *writer = Some(Writer { members: 1 << index, owner, bytes });
             }
         }
         self.resume(page);
     }
 
     /// Takes members that are gone out of all pages and transactions.
-    pub(super) fn withdraw(&mut self, seats: Seats) {
-        if seats == 0 {
+    pub(super) fn withdraw(&mut self, members: MemberSet) {
+        if members == 0 {
             return;
         }
-        let is_gone = |seat: &mut u32| seats >> *seat & 1 == 1;
+        let is_gone = |index: &mut u32| members >> *index & 1 == 1;
         self.waiting.retain(|_, requests| {
-            requests.retain_mut(|request| request.seat.take_if(is_gone).is_none());
+            requests.retain_mut(|request| request.index.take_if(is_gone).is_none());
             !requests.is_empty()
         });
         let may_write_unseen = self.terms.mode == Mode::FirstTouch;
         for (page, transaction) in &mut self.running {
-            transaction.request.seat.take_if(is_gone);
-            transaction.is_doubtful |= may_write_unseen && self.pages.get(*page).holders & seats != 0;
-            transaction.awaited &= !seats;
+            transaction.request.index.take_if(is_gone);
+            transaction.is_doubtful |= may_write_unseen && self.pages.get(*page).holders & members != 0;
+            transaction.awaited &= !members;
         }
-        self.pages.within(0..self.terms.pages).for_each(|(_, entry)| entry.holders &= !seats);
+        self.pages.within(0..self.terms.pages).for_each(|(_, entry)| entry.holders &= !members);
         self.running.keys().copied().collect::<Vec<_>>().into_iter().for_each(|page| self.resume(page));
     }
 
@@ -172,7 +172,7 @@ impl Manager {
                 Step::Recall { from: 0, .. } => transaction.has_recalled = true,
                 Step::Recall { from, action, wants_bytes } => {
                     let recall = Recall { pages: pages.clone(), action, wants_bytes };
-                    bits_of(from).for_each(|seat| self.send(seat, ToMember::Recall { recall: recall.clone() }));
+                    bits_of(from).for_each(|index| self.send(index, ToMember::Recall { recall: recall.clone() }));
                     (transaction.awaited, transaction.has_recalled) = (from, true);
                     self.running.insert(pages.start, transaction);
                     return;
@@ -188,8 +188,8 @@ impl Manager {
                 return self.run(transaction);
             }
         }
-        if let Some(seat) = transaction.request.seat {
-            self.send(seat, ToMember::Answer { id: transaction.request.id, answer });
+        if let Some(index) = transaction.request.index {
+            self.send(index, ToMember::Answer { id: transaction.request.id, answer });
         }
     }
 
@@ -234,7 +234,7 @@ impl Manager {
         if entry.holders & own == 0 && transaction.content().is_none() {
             // No copy is discarded before the content is safe: its source may die.
             let action = if writes && others.is_power_of_two() { Action::Discard } else { Action::Share };
-            let source = self.owner_seat(entry).unwrap_or(others.trailing_zeros());
+            let source = self.owner_index(entry).unwrap_or(others.trailing_zeros());
             return Step::Recall { from: 1 << source, action, wants_bytes: true };
         }
         if writes && others != 0 {
@@ -256,12 +256,12 @@ impl Manager {
                 _ => transaction.owner(entry),
             };
         };
-        let rivals = entry.holders & !writer.seats;
+        let rivals = entry.holders & !writer.members;
         match (want, &writer.bytes) {
             _ if self.terms.mode == Mode::FirstTouch && rivals != 0 => {
                 Step::Recall { from: rivals, action: Action::Discard, wants_bytes: false }
             }
-            (Want::Read | Want::Write, _) if writer.seats == own => Step::Grant { is_exclusive: true },
+            (Want::Read | Want::Write, _) if writer.members == own => Step::Grant { is_exclusive: true },
             (Want::Read | Want::Write, Some(bytes)) => {
                 Step::Answer(Answer::Copied { bytes: Bytes::clone(bytes), owner: writer.owner })
             }
@@ -275,15 +275,15 @@ impl Manager {
         let is_successor =
             |node: u32| self.vacated.contains(&node) && entry.owner.is_none_or(|owner| node == owner.into());
         self.terms.mode == Mode::FirstTouch
-            && transaction.request.seat.is_some_and(|seat| is_successor(self.peer(seat).node))
+            && transaction.request.index.is_some_and(|index| is_successor(self.peer(index).node))
     }
 
     fn grant(&mut self, transaction: &Transaction, is_exclusive: bool) -> Answer {
         let (own, pages) = (transaction.own(), transaction.request.pages.clone());
         let has_copy = self.pages.get(pages.start).holders & own != 0;
-        let owner = transaction.writer.as_ref().filter(|writer| writer.seats != own).map(|writer| writer.owner);
-        if let Some(seat) = transaction.request.seat {
-            self.add_holder(pages.clone(), seat, is_exclusive);
+        let owner = transaction.writer.as_ref().filter(|writer| writer.members != own).map(|writer| writer.owner);
+        if let Some(index) = transaction.request.index {
+            self.add_holder(pages.clone(), index, is_exclusive);
         }
         Answer::Granted { is_exclusive, end: pages.end, content: transaction.content().filter(|_| !has_copy), owner }
     }
@@ -295,17 +295,17 @@ impl Manager {
         }
     }
 
-    fn add_holder(&mut self, pages: Range<u64>, seat: u32, is_owner: bool) {
-        let node = self.peer(seat).node as u16;
+    fn add_holder(&mut self, pages: Range<u64>, index: u32, is_owner: bool) {
+        let node = self.peer(index).node as u16;
         for page in pages {
             let entry = self.pages.entry(page);
-            entry.holders |= 1 << seat;
+            entry.holders |= 1 << index;
             entry.owner = if is_owner { Some(node) } else { entry.owner };
         }
     }
 
     /// The page's owner, if that is a holder.
-    fn owner_seat(&self, entry: Entry) -> Option<u32> {
-        bits_of(entry.holders).find(|seat| entry.owner == Some(self.peer(*seat).node as u16))
+    fn owner_index(&self, entry: Entry) -> Option<u32> {
+        bits_of(entry.holders).find(|index| entry.owner == Some(self.peer(*index).node as u16))
     }
 }

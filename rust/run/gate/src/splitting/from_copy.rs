@@ -19,7 +19,7 @@ const PATH_BYTES: usize = libc::PATH_MAX as usize;
 /// Programs write to low descriptors that they have closed, and replace them with `dup2`. The first minimum that the limit allows is used.
 const DESCRIPTORS_MIN: [u64; 2] = [900, 20];
 
-/// Returns the call's result; `None` if no disk has room for the copy.
+/// Returns the call's result; `None` if no disk has space for the copy.
 pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, total: u64) -> Option<i64> {
     // The limit applies to the copy too, and the kernel would write no more.
     let total = total.min(files::size_limit());
@@ -29,7 +29,7 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, tot
     let mut path = [0; PATH_BYTES];
     // The file's own folder may be on a network, or have a quota.
     [Some(&b"/var/tmp"[..]), folder_of(transfer.file, &mut path)].into_iter().flatten().find_map(|folder| {
-        let copy = TemporaryFile::create(folder, thread.id()).filter(|copy| copy.has_room(2 * total))?;
+        let copy = TemporaryFile::create(folder, thread.id()).filter(|copy| copy.has_space(2 * total))?;
         match copy.fill(thread, memory, transfer, total)? {
             0 => Some(BAD_ADDRESS),
             len => copy.write_whole(transfer, len),
@@ -75,7 +75,7 @@ impl TemporaryFile {
     }
 
     /// Whether it is on a disk with so many free bytes.
-    fn has_room(&self, bytes: u64) -> bool {
+    fn has_space(&self, bytes: u64) -> bool {
         // SAFETY: the structure consists of integers, and the kernel writes no more than it.
         let status = unsafe {
             let mut status: libc::statfs = std::mem::zeroed();

@@ -13,7 +13,7 @@ use crate::thread::{Progress, Thread};
 
 const KNOWN_SOCKET_FLAGS: c_int = MSG_CMSG_CLOEXEC | MSG_DONTWAIT | MSG_MORE | MSG_NOSIGNAL | MSG_PEEK | MSG_WAITALL;
 
-/// A read has at least this much room for what arrives after it has begun: all that a pipe holds by default.
+/// A read has at least this much space for what arrives after it has begun: all that a pipe holds by default.
 const ARRIVING_BYTES_MIN: u64 = 64 << 10;
 
 fn blocks(transfer: &Transfer) -> bool {

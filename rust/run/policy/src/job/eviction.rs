@@ -18,7 +18,7 @@ const RETRIED_BLOCKS: usize = 4;
 impl Job {
     /// Whether eviction should begin.
     pub fn is_short(&self) -> bool {
-        self.room() < self.budget.reserve()
+        self.capacity() < self.budget.reserve()
     }
 
     /// Which of these address spaces to evict from.
@@ -26,16 +26,16 @@ impl Job {
         candidates.filter_map(|id| Some((self.space(id).victims.rank()?, id))).min().map(|(_, id)| id)
     }
 
-    /// The next pages to evict from an address space, until there is enough room. The caller must pass them to
+    /// The next pages to evict from an address space, until there is enough capacity. The caller must pass them to
     /// [`evicted_from`](Self::evicted_from).
     pub fn next_victim(&mut self, id: SpaceId) -> Option<Pages> {
-        let has_room = self.room() >= self.budget.reserve() + BATCH_PAGES;
+        let has_capacity = self.capacity() >= self.budget.reserve() + BATCH_PAGES;
         let time = self.time;
         let space = self.space_mut(id);
         loop {
             let pages = if let Some(block) = space.victims.next_to_retry() {
                 Pages { block, bits: space.block(block).unevictable }
-            } else if has_room {
+            } else if has_capacity {
                 return None;
             } else if let Some(block) = space.victims.shared.pop_first() {
                 Pages { block, bits: space.block(block).shared }

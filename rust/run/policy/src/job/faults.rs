@@ -25,9 +25,9 @@ impl Load {
 }
 
 impl Job {
-    /// How to resolve a fault. Without room, that is only the page itself if it `may_overdraw`, and otherwise it must wait.
+    /// How to resolve a fault. Without capacity, that is only the page itself if it `may_overdraw`, and otherwise it must wait.
     pub fn plan(&self, id: SpaceId, page: u64, may_overdraw: bool) -> Option<Plan> {
-        let window = if self.room() > 0 { self.budget.window() } else { may_overdraw.then_some(0)? };
+        let window = if self.capacity() > 0 { self.budget.window() } else { may_overdraw.then_some(0)? };
         Some(self.space(id).plan(page, window, self.pressure()))
     }
 

@@ -113,7 +113,7 @@ impl Job {
     }
 
     /// How many more pages may become resident.
-    pub fn room(&self) -> u64 {
+    pub fn capacity(&self) -> u64 {
         self.budget.enforced(self.unevictable()).saturating_sub(self.charged())
     }
 

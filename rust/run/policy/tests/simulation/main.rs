@@ -180,7 +180,7 @@ fn retries_do_not_starve_other_victims() {
         world.job.retry_unevictable(id);
         world.begin_removal(u64::MAX);
     }
-    assert!(world.job.room() > 0);
+    assert!(world.job.capacity() > 0);
 }
 
 #[test]

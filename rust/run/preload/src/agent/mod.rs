@@ -24,7 +24,7 @@ use purging::Purger;
 use removal::Remover;
 
 /// How long the agent waits for the program's changes. One may itself wait for a page, and so for an eviction.
-const LOCK_PATIENCE: Duration = Duration::from_millis(5);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// Starts the agent, and waits until it has joined the job. Returns whether the job is paged, or why this process cannot be.
 pub fn start(process: &mut Process, origin: Origin<'_>) -> Result<bool, String> {
@@ -75,7 +75,7 @@ pub fn dismiss() -> bool {
     let _signals = threads::BlockedSignals::new();
     threads::as_ours(|| {
         while job().call(Request::DismissAgent) == DECLINED {
-            std::thread::sleep(LOCK_PATIENCE);
+            std::thread::sleep(LOCK_TIMEOUT);
         }
         agent.join();
     });
@@ -106,7 +106,7 @@ fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Resul
             Order::Lock { evictors } => {
                 remover.resize(evictors);
                 purger.get_or_insert_with(|| Purger::start(purger_stack));
-                guard = STATE.barrier.try_close(LOCK_PATIENCE);
+                guard = STATE.barrier.try_close(LOCK_TIMEOUT);
                 if let Some(mut process) =
                     guard.as_ref().map(|it| STATE.process(it)).filter(|it| it.phase == Phase::Registered)
                 {

@@ -28,7 +28,7 @@ pub fn with_text<'a, T>(
     let len: usize = parts.clone().map(<[u8]>::len).sum();
     with_words(len / size_of::<usize>() + 1, |words| {
         let start = words.as_mut_ptr().cast::<u8>();
-        // SAFETY: the words have room for all parts and the terminator.
+        // SAFETY: the words have space for all parts and the terminator.
         parts.flatten().chain(&[0]).enumerate().for_each(|(index, byte)| unsafe { start.add(index).write(*byte) });
         body(start.cast())
     })

@@ -17,9 +17,9 @@ use crate::runtime::own_mappings;
 use crate::set_errno;
 
 /// The child may be stopped or killed before it has joined.
-const PARENT_PATIENCE: Duration = Duration::from_secs(1);
+const PARENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// So may the parent. The child must not sleep meanwhile, so it yields.
-const CHILD_PATIENCE: Duration = Duration::from_millis(50);
+const CHILD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Shared by a parent and its child. All zeros is a valid value.
 struct Meeting {
@@ -49,7 +49,7 @@ pub fn around(fork: impl FnOnce() -> libc::pid_t) -> libc::pid_t {
     MEETING.set(outer);
     if let Some(meeting) = meeting.filter(|_| child > 0) {
         let began = clock::now();
-        let rest = || PARENT_PATIENCE.checked_sub(clock::since(began))?.try_into().ok();
+        let rest = || PARENT_TIMEOUT.checked_sub(clock::since(began))?.try_into().ok();
         while rest().is_some_and(|rest| meeting.has_joined.wait(&rest)) {}
         meeting.has_parent_resumed.store(true, Ordering::Relaxed);
     }
@@ -78,7 +78,7 @@ pub fn meet_parent() {
     let Some(meeting) = MEETING.take() else { return };
     meeting.has_joined.open();
     let began = clock::now();
-    while !meeting.has_parent_resumed.load(Ordering::Relaxed) && clock::since(began) < CHILD_PATIENCE {
+    while !meeting.has_parent_resumed.load(Ordering::Relaxed) && clock::since(began) < CHILD_TIMEOUT {
         std::thread::yield_now();
     }
 }

@@ -86,7 +86,7 @@ unsafe fn call(number: c_long, arguments: [u64; 4]) -> Option<i64> {
 
 unsafe fn is_terminal(file: u64) -> Option<i64> {
     let mut settings = [0_u64; TERMINAL_WORDS];
-    // SAFETY: the settings have room for the answer.
+    // SAFETY: the settings have space for the answer.
     let result = unsafe { call(libc::SYS_ioctl, [file, libc::TCGETS, settings.as_mut_ptr() as u64, 0]) }?;
     Some((result == 0).into())
 }

@@ -10,9 +10,9 @@ use libc::locale_t;
 use crate::next_function::{NEWLOCALE, SETLOCALE};
 use crate::runtime::{own_heap, threads};
 
-/// Calls `body`, which allocates outside paged memory as long as there is room.
+/// Calls `body`, which allocates outside paged memory as long as there is space.
 fn unpaged<T>(body: impl FnOnce() -> T) -> T {
-    if own_heap::has_spare_room() { threads::as_ours(body) } else { body() }
+    if own_heap::has_spare_space() { threads::as_ours(body) } else { body() }
 }
 
 #[unsafe(no_mangle)]

@@ -88,24 +88,24 @@ impl Barrier {
     }
 
     /// Closes it for the agent, unless that takes too long.
-    pub fn try_close(&self, patience: Duration) -> Option<Guard<'_>> {
-        self.attempt(patience, 0).then(|| {
+    pub fn try_close(&self, timeout: Duration) -> Option<Guard<'_>> {
+        self.attempt(timeout, 0).then(|| {
             DEPTH.set(1);
             Guard(self, Role::Closed)
         })
     }
 
-    fn attempt(&self, patience: Duration, closers_max: u32) -> bool {
+    fn attempt(&self, timeout: Duration, closers_max: u32) -> bool {
         let (counts, changed) = self.lock();
         let is_taken = |counts: &mut Counts| counts.is_closed || counts.closers > closers_max;
         let (mut counts, wait) =
-            changed.wait_timeout_while(counts, patience, is_taken).unwrap_or_else(PoisonError::into_inner);
+            changed.wait_timeout_while(counts, timeout, is_taken).unwrap_or_else(PoisonError::into_inner);
         if wait.timed_out() {
             return false;
         }
         counts.is_closed = true;
         let is_empty =
-            changed.wait_timeout_while(counts, patience, |it| it.inside > 0).is_ok_and(|(it, _)| it.inside == 0);
+            changed.wait_timeout_while(counts, timeout, |it| it.inside > 0).is_ok_and(|(it, _)| it.inside == 0);
         if !is_empty {
             self.open();
         }

@@ -71,7 +71,7 @@ unsafe extern "C" fn __wrap___xpg_strerror_r(number: c_int, into: *mut c_char, l
     if text.count_bytes() >= len {
         return libc::ERANGE;
     }
-    // SAFETY: the caller gives room for `len` bytes.
+    // SAFETY: the caller gives space for `len` bytes.
     unsafe { into.copy_from_nonoverlapping(text.as_ptr(), text.count_bytes() + 1) };
     0
 }
@@ -169,7 +169,7 @@ pub fn redirect_allocations() {
 }
 
 fn for_loader(size: usize, own: impl FnOnce() -> *mut u8, other: impl FnOnce(&Loaders) -> *mut c_void) -> *mut c_void {
-    let found = if size <= LOADER_BYTES_MAX && own_heap::has_spare_room() { own() } else { null_mut() };
+    let found = if size <= LOADER_BYTES_MAX && own_heap::has_spare_space() { own() } else { null_mut() };
     if found.is_null() { other(LOADERS.get().expect("set before the loader is redirected")) } else { found.cast() }
 }
 

@@ -137,7 +137,7 @@ pub fn has(at: *const u8) -> bool {
 }
 
 /// Whether this thread's heap takes allocations that could be made elsewhere. Rust's cannot.
-pub fn has_spare_room() -> bool {
+pub fn has_spare_space() -> bool {
     let heap = Heap::of_this_thread();
     heap.used.load(Ordering::Relaxed) < SPARE_BYTES[heap.index]
 }
@@ -188,7 +188,7 @@ pub unsafe fn free(at: *mut u8) {
         return heap.with(|heap| unsafe { heap.c_free(at) });
     }
     let _ = heap.returned.try_update(Ordering::Release, Ordering::Relaxed, |next| {
-        // SAFETY: the caller's promise. The smallest allocation has room for an address, and is aligned for one.
+        // SAFETY: the caller's promise. The smallest allocation has space for an address, and is aligned for one.
         unsafe { at.cast::<*mut u8>().write(next) };
         Some(at)
     });

@@ -71,7 +71,7 @@ impl Zone {
     }
 }
 
-/// Maps memory that begins as zeros; `None` if there is no room.
+/// Maps memory that begins as zeros; `None` if there is no space.
 pub fn map(len: usize) -> Option<*mut u8> {
     Zone::Library.map(len, PAGE_BYTES, PROT_READ | PROT_WRITE)
 }

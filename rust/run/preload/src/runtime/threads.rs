@@ -17,7 +17,7 @@ use crate::runtime::own_mappings;
 
 const STACK_BYTES: usize = 256 << 10;
 /// How long a thread may take to disappear after it was joined.
-const EXIT_PATIENCE: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 // <pthread.h>
 const PTHREAD_CANCEL_DISABLE: c_int = 1;
 
@@ -123,7 +123,7 @@ impl Thread {
         let began = clock::now();
         // SAFETY: signal 0 is never delivered.
         while unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), id, 0) } == 0
-            && clock::since(began) < EXIT_PATIENCE
+            && clock::since(began) < EXIT_TIMEOUT
         {
             std::thread::yield_now();
         }
@@ -143,8 +143,8 @@ impl<T> Promise<T> {
         self.1.notify_one();
     }
 
-    pub fn take(&self, patience: Duration) -> Option<T> {
-        self.1.wait_timeout_while(self.0.lock_unpoisoned(), patience, |value| value.is_none()).ok()?.0.take()
+    pub fn take(&self, timeout: Duration) -> Option<T> {
+        self.1.wait_timeout_while(self.0.lock_unpoisoned(), timeout, |value| value.is_none()).ok()?.0.take()
     }
 }
 

@@ -23,8 +23,8 @@ impl Pager {
         if self.storage.is_congested() || responsive().filter(|(_, it)| !it.is_idle()).count() >= self.evictors_max {
             return;
         }
-        // While there is room, a process with newer pages does not stand in for one that is evicting already.
-        let is_urgent = self.job.room() == 0;
+        // While there is capacity, a process with newer pages does not stand in for one that is evicting already.
+        let is_urgent = self.job.capacity() == 0;
         let candidates = self.processes.iter().filter(|(id, it)| {
             it.can_evict() && it.task.is_none() && (it.is_idle() || !is_urgent && !self.job.space(**id).is_unresponsive)
         });

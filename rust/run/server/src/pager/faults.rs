@@ -79,30 +79,31 @@ impl Faults {
 impl Pager {
     pub(super) fn serve_faults(&mut self) {
         self.install_in_shards(Self::large_fills);
-        let mut has_room = true;
+        let mut has_capacity = true;
         for fault in self.faults.waiting.clone() {
             let process = &self.processes[&fault.space];
             let may_overdraw =
                 process.overdraft > 0 || process.agent.as_ref().is_some_and(|it| it.thread == fault.thread);
             let is_requested = fault.is_remote && self.is_loading(fault.space, Pages::one(fault.page));
-            let is_due = (has_room || may_overdraw) && !is_requested && process.accepts(Pages::one(fault.page).block);
+            let is_due =
+                (has_capacity || may_overdraw) && !is_requested && process.accepts(Pages::one(fault.page).block);
             if fault.page * PAGE_BYTES == process.control_area.doorbell() {
                 self.identify(fault.space, fault.page);
             } else if is_due && self.faults.waiting.contains(&fault) && !self.map_zero_pages(fault.space, fault.page) {
                 match self.job.plan(fault.space, fault.page, may_overdraw) {
                     Some(plan) => self.serve(fault, plan),
-                    None => has_room = false,
+                    None => has_capacity = false,
                 }
             }
         }
     }
 
-    /// The new memory for waiting scans, as far as older faults leave room.
+    /// The new memory for waiting scans, as far as older faults leave capacity.
     fn large_fills(&self) -> Vec<Install> {
-        let (mut fills, mut room) = (Vec::<Install>::new(), self.job.room());
+        let (mut fills, mut capacity) = (Vec::<Install>::new(), self.job.capacity());
         for &Fault { space, page, .. } in &self.faults.waiting {
-            let Some(plan) = self.job.plan(space, page, false).filter(|plan| plan.count() <= room) else { break };
-            room -= plan.count();
+            let Some(plan) = self.job.plan(space, page, false).filter(|plan| plan.count() <= capacity) else { break };
+            capacity -= plan.count();
             if let Plan::Zero(pages) = &plan
                 && !plan.is_small()
                 && !self.job.space(space).read_only.contains(&page)
@@ -131,7 +132,7 @@ impl Pager {
             Plan::Fetch(wanted) => {
                 for pages in wanted {
                     let purpose = if pages.has(page) { Purpose::Demand } else { Purpose::Readahead };
-                    if purpose == Purpose::Readahead && self.job.room() < pages.count()
+                    if purpose == Purpose::Readahead && self.job.capacity() < pages.count()
                         || !self.load(id, pages, purpose)
                     {
                         break;

@@ -22,7 +22,7 @@ use crate::watched::Watched;
 
 /// Any user can connect. So many connections may be waiting to present the token, and for this long if there are no fewer.
 const STRANGERS_MAX: usize = 32;
-const HELLO_PATIENCE: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The descriptors that the pager has for each process, and those that it keeps for lenders and Python.
 const FILES_PER_PROCESS: u64 = 5;
 const FILES_KEPT: u64 = 80;
@@ -75,7 +75,7 @@ impl Pager {
             self.newcomers.iter().filter(|it| matches!(it.stage, Stage::Connected(_))).count() >= STRANGERS_MAX;
         self.listeners.iter_mut().for_each(|listener| listener.set_paused(is_crowded));
         if is_crowded {
-            self.newcomers.retain(|it| !matches!(it.stage, Stage::Connected(at) if clock::since(at) > HELLO_PATIENCE));
+            self.newcomers.retain(|it| !matches!(it.stage, Stage::Connected(at) if clock::since(at) > HELLO_TIMEOUT));
         } else if let Some(listener) = self.listeners.iter().find(|listener| listener.is_ready(&self.reactor))
             && let Ok(socket) = accept_with(&**listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK)
             && let Ok(connection) = Watched::new(Connection(socket), &mut self.reactor)

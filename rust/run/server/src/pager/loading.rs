@@ -218,9 +218,10 @@ impl Pager {
                 self.loads.repacked = (SpaceId(id.0 + 1), 0);
                 continue;
             };
-            let is_plain = |location| matches!(location, Location::Remote { len, .. } if usize::from(len) == PAGE);
-            let plain = self.stored_at(id, pages.and(!self.job.space(id).loading(pages.block)), is_plain);
-            if !self.request(id, plain, Purpose::Repack) {
+            let is_uncompressed =
+                |location| matches!(location, Location::Remote { len, .. } if usize::from(len) == PAGE);
+            let uncompressed = self.stored_at(id, pages.and(!self.job.space(id).loading(pages.block)), is_uncompressed);
+            if !self.request(id, uncompressed, Purpose::Repack) {
                 return;
             }
             self.loads.repacked = (id, pages.page(64));

@@ -24,7 +24,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// An excess is reported above this part of the limit. That of copies on write is brief, so it must also exceed this size.
 const EXCESS_PART: u64 = 10;
 const COPIED_BYTES_MIN: u64 = 48 << 20;
-const FLUSH_PATIENCE: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Monitor {
     /// Whether pages have stayed resident because nothing could store them, since the job was last within `--local`.
@@ -93,8 +93,8 @@ impl Pager {
             charged > self.settings.local_bytes && (self.monitor.was_full || self.storage.shortage().is_some());
         let excess = match self.storage.shortage() {
             _ if charged <= limit + limit / EXCESS_PART => None,
-            shortage @ Some(_) if self.job.room() > 0 => shortage,
-            _ if self.job.room() > 0 && !self.storage.is_full() && !self.monitor.was_full => {
+            shortage @ Some(_) if self.job.capacity() > 0 => shortage,
+            _ if self.job.capacity() > 0 && !self.storage.is_full() && !self.monitor.was_full => {
                 Some((Excess::Unevictable, String::new()))
             }
             _ => (has_copied && charged > limit + COPIED_BYTES_MIN).then(|| (Excess::CopyOnWrite, String::new())),
@@ -177,7 +177,7 @@ impl Pager {
         self.ids(|_| true).into_iter().for_each(|id| self.remove(id));
         self.report();
         let began = clock::now();
-        while !self.supervisor.flush() && clock::since(began) < FLUSH_PATIENCE {
+        while !self.supervisor.flush() && clock::since(began) < FLUSH_TIMEOUT {
             let _ = wait_for(self.supervisor.connection.as_fd(), Interest::WRITE, REPORTED);
         }
     }

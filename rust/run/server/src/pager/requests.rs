@@ -15,7 +15,7 @@ use crate::procfs::Procfs;
 use crate::storage::reader::Purpose;
 
 /// How long an event that should come is waited for, although the kernel shows none. Before Linux 5.15, it may not.
-const EVENT_PATIENCE: Duration = Duration::from_secs(1);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Pager {
     pub(super) fn take_request(&mut self, id: SpaceId) {
@@ -140,7 +140,7 @@ impl Pager {
                     }
                 }
                 Some(Task::Register(pages, since)) => {
-                    let (pages, is_late) = (pages.clone(), clock::since(*since) > EVENT_PATIENCE);
+                    let (pages, is_late) = (pages.clone(), clock::since(*since) > EVENT_TIMEOUT);
                     self.register_new(id, pages, is_late);
                 }
                 &Some(Task::Release(from)) => self.release(id, from),

@@ -26,7 +26,7 @@ use writeback::Writeback;
 
 /// On a fast link, sending a page is cheaper than compressing it, unless it shrinks to this size.
 const SMALL_BYTES: usize = PAGE / 4;
-/// The tier takes this part of the budget while lenders have room. More would cause more faults than it saves.
+/// The tier takes this part of the budget while lenders have capacity. More would cause more faults than it saves.
 const TIER_PART: u64 = 16;
 /// It takes this part on a slow link, and for a while after thrashing, where each remote page costs a round trip.
 const LARGE_TIER_PART: u64 = 2;
@@ -90,7 +90,7 @@ impl Storage {
         }
     }
 
-    /// Stores a compressed page: in the tier, unless it is worth less than its room there.
+    /// Stores a compressed page: in the tier, unless it is worth less than its capacity there.
     pub fn keep(&mut self, bytes: &[u8], checksum: u64, slots: &mut Slots) -> SlotId {
         match self.admission() {
             Admission::Sampled { bytes_max, .. } if bytes.len() > bytes_max => self.write(bytes, checksum, slots),
@@ -126,9 +126,9 @@ impl Storage {
 
     /// Copies the content of a slot that is not remote.
     pub fn read_local(&self, location: Location, page: &mut [u8]) {
-        let mut room = [0; PAGE];
+        let mut capacity = [0; PAGE];
         let stored = match location {
-            Location::Tier { index, len } => self.tier.read(index, &mut room[..len.into()]),
+            Location::Tier { index, len } => self.tier.read(index, &mut capacity[..len.into()]),
             Location::Writeback { buffer, page, offset, len } => self.writeback.read(buffer, page, offset, len),
             Location::Remote { .. } => unreachable!("remote slots are fetched"),
         };

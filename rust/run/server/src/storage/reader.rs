@@ -75,12 +75,12 @@ impl Read {
     fn expand_and_verify(&mut self, hasher: Hasher) {
         // SAFETY: all requests have ended, so only this read uses its buffer.
         let buffer = unsafe { std::slice::from_raw_parts_mut(self.buffer.base(), self.buffer.len()) };
-        let mut room = [0; PAGE];
+        let mut capacity = [0; PAGE];
         // From the end, so that no page overwrites a sector that is still needed.
         for (position, Stored { index, bytes, checksum }) in self.stored.iter().enumerate().rev() {
             let page = position * PAGE..(position + 1) * PAGE;
-            if *bytes != page && expand(&buffer[bytes.clone()], &mut room) {
-                buffer[page.clone()].copy_from_slice(&room);
+            if *bytes != page && expand(&buffer[bytes.clone()], &mut capacity) {
+                buffer[page.clone()].copy_from_slice(&capacity);
             }
             if self.failed >> index & 1 == 0 && hasher.checksum(&buffer[page]) != *checksum {
                 let run = self.runs.iter().find(|run| run.sectors.contains(&(bytes.start / PAGE)));

@@ -15,40 +15,40 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// The room that a record of `length` bytes may take.
-pub(super) fn room_for(codec: Codec, length: usize) -> usize {
+/// The space that a record of `length` bytes may take.
+pub(super) fn space_for(codec: Codec, length: usize) -> usize {
     match codec {
         Codec::Lz4 => block::get_maximum_output_size(length),
         Codec::Zstd => zstd::zstd_safe::compress_bound(length),
     }
 }
 
-/// Compresses `bytes` into `room`; returns the size. `None` if it does not work.
-pub(super) fn compress(codec: Codec, bytes: &[u8], room: &mut [u8]) -> Option<usize> {
+/// Compresses `bytes` into `space`; returns the size. `None` if it does not work.
+pub(super) fn compress(codec: Codec, bytes: &[u8], space: &mut [u8]) -> Option<usize> {
     match codec {
-        Codec::Lz4 => block::compress_into(bytes, room).ok(),
+        Codec::Lz4 => block::compress_into(bytes, space).ok(),
         Codec::Zstd => COMPRESSOR.with_borrow_mut(|kept| {
             if kept.is_none() {
                 *kept = Some(Compressor::new(LEVEL).ok()?);
             }
-            kept.as_mut()?.compress_to_buffer(bytes, room).ok()
+            kept.as_mut()?.compress_to_buffer(bytes, space).ok()
         }),
     }
 }
 
-/// Decompresses what a peer sent into `room`; returns the size.
+/// Decompresses what a peer sent into `space`; returns the size.
 ///
 /// # Errors
 /// What is wrong with it. Content that does not fit is an error too.
-pub(super) fn decompress(codec: Codec, stored: &[u8], room: &mut [u8]) -> Result<usize, String> {
+pub(super) fn decompress(codec: Codec, stored: &[u8], space: &mut [u8]) -> Result<usize, String> {
     match codec {
-        Codec::Lz4 => block::decompress_into(stored, room).map_err(|error| error.to_string()),
+        Codec::Lz4 => block::decompress_into(stored, space).map_err(|error| error.to_string()),
         Codec::Zstd => DECOMPRESSOR.with_borrow_mut(|kept| {
             if kept.is_none() {
                 *kept = Some(Decompressor::new().map_err(|error| error.to_string())?);
             }
             let decompressor = kept.as_mut().expect("made just now");
-            decompressor.decompress_to_buffer(stored, room).map_err(|error| error.to_string())
+            decompressor.decompress_to_buffer(stored, space).map_err(|error| error.to_string())
         }),
     }
 }

@@ -8,9 +8,9 @@ use weft_wire::{RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 
 use super::codecs;
 use crate::connections::base_stream::BaseStream;
-use crate::connections::record_buffers::Room;
+use crate::connections::record_buffers::Space;
 
-/// Room for a few records, so that one system call brings several.
+/// Space for a few records, so that one system call brings several.
 const INPUT_BYTES: usize = 256 << 10;
 const _: () = assert!(INPUT_BYTES > RECORD_HEAD_BYTES + RECORD_BYTES_MAX);
 
@@ -19,7 +19,7 @@ pub(crate) struct RecordReader {
     input: Vec<u8>,
     start: usize,
     end: usize,
-    /// The content of a record for which a receive had no room.
+    /// The content of a record for which a receive had no space.
     surplus: Vec<u8>,
     taken: usize,
     /// Whether the last record has come. What follows in the input is not compressed.
@@ -57,16 +57,16 @@ impl RecordReader {
     /// # Errors
     /// The connection's; `WouldBlock` if no whole record has arrived; `InvalidData` if one is damaged.
     pub fn receive(&mut self, inner: &mut BaseStream, spans: &[Span], wait: Wait) -> io::Result<usize> {
-        let mut room = Room::new(spans);
-        self.read(&mut room)?;
-        room.check()?;
-        if room.filled == 0 && !self.over {
+        let mut space = Space::new(spans);
+        self.read(&mut space)?;
+        space.check()?;
+        if space.filled == 0 && !self.over {
             // One system call at most, because waiting callers check their deadline in between.
             self.pull(inner, wait)?;
-            self.read(&mut room)?;
-            room.check()?;
+            self.read(&mut space)?;
+            space.check()?;
         }
-        match room.filled {
+        match space.filled {
             0 if self.over => Ok(0),
             0 => Err(io::ErrorKind::WouldBlock.into()),
             filled => Ok(filled),
@@ -84,15 +84,15 @@ impl RecordReader {
         Ok(())
     }
 
-    /// Moves the content of whole records into `room`, until it is full.
-    fn read(&mut self, room: &mut Room<'_>) -> io::Result<()> {
+    /// Moves the content of whole records into `space`, until it is full.
+    fn read(&mut self, space: &mut Space<'_>) -> io::Result<()> {
         loop {
-            self.taken += room.put(&self.surplus[self.taken..]);
-            if self.taken < self.surplus.len() || room.is_full() {
+            self.taken += space.put(&self.surplus[self.taken..]);
+            if self.taken < self.surplus.len() || space.is_full() {
                 return Ok(());
             }
             if self.ended {
-                self.start += room.put(&self.input[self.start..self.end]);
+                self.start += space.put(&self.input[self.start..self.end]);
                 return Ok(());
             }
             if !self.take_record()? {

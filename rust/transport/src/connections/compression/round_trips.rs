@@ -20,7 +20,7 @@ fn pair() -> (Stream, Stream) {
     for socket in [&client, &server] {
         socket::set_waits(socket, Duration::from_millis(50)).expect("a connected socket");
     }
-    (Stream::new(BaseStream::Plain(client)), Stream::new(BaseStream::Plain(server)))
+    (Stream::new(BaseStream::Unencrypted(client)), Stream::new(BaseStream::Unencrypted(server)))
 }
 
 fn send_all(stream: &mut Stream, mut bytes: &[u8]) {
@@ -72,7 +72,7 @@ fn content_arrives_unchanged() {
     std::thread::scope(|scope| {
         scope.spawn(|| send_all(&mut client, &sent));
         let mut arrived = vec![0; sent.len()];
-        // The first bytes are plain, and some records come with them.
+        // The first bytes are uncompressed, and some records come with them.
         receive_all(&mut server, &mut arrived[..5]).expect("plain bytes");
         let mut early = [0; 1000];
         receive_all(&mut server, &mut early).expect("records");
@@ -112,10 +112,10 @@ fn records_end_and_begin_again() {
 fn damaged_records_are_refused() {
     for codec in [Codec::Lz4, Codec::Zstd] {
         let compress = |bytes: &[u8]| {
-            let mut room = vec![0; codecs::room_for(codec, bytes.len())];
-            let stored = codecs::compress(codec, bytes, &mut room).expect("there is room");
-            room.truncate(stored);
-            room
+            let mut space = vec![0; codecs::space_for(codec, bytes.len())];
+            let stored = codecs::compress(codec, bytes, &mut space).expect("there is room");
+            space.truncate(stored);
+            space
         };
         let zeros = compress(&[0; RECORD_BYTES_MAX]);
         let stored = zeros.len();

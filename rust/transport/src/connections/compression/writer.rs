@@ -12,13 +12,13 @@ use super::{LinkWatch, codecs};
 use crate::connections::base_stream::BaseStream;
 use crate::connections::record_buffers::{Output, Source};
 
-/// Most bytes of records kept while the kernel has no room: the link then never waits for the CPU.
+/// Most bytes of records kept while the kernel has no space: the link then never waits for the CPU.
 const AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// The sending half of a compressed connection.
 pub(crate) struct RecordWriter {
     /// Bytes that are still sent as they are: the header that says that records follow.
-    plain_left: usize,
+    uncompressed_left: usize,
     /// Whether the last record was written, so that everything is sent as it is.
     ended: bool,
     stage: Vec<u8>,
@@ -28,12 +28,12 @@ pub(crate) struct RecordWriter {
 }
 
 impl RecordWriter {
-    /// Sends `plain_bytes` as they are, and records after them.
-    pub fn new(plain_bytes: usize, watch: LinkWatch) -> Self {
+    /// Sends `uncompressed_bytes` as they are, and records after them.
+    pub fn new(uncompressed_bytes: usize, watch: LinkWatch) -> Self {
         let mut gain = Gain::new(watch.always);
         watch.meter.rate().inspect(|rate| gain.set_link_rate(*rate));
         Self {
-            plain_left: plain_bytes,
+            uncompressed_left: uncompressed_bytes,
             ended: false,
             stage: vec![0; RECORD_BYTES_MAX],
             output: Output::default(),
@@ -74,12 +74,12 @@ impl RecordWriter {
             return inner.send(spans, wait);
         }
         let (mut taken, mut source) = (0, Source::new(spans));
-        if self.plain_left > 0 {
-            taken = source.take(&mut self.stage[..self.plain_left])?;
-            self.plain_left -= taken;
+        if self.uncompressed_left > 0 {
+            taken = source.take(&mut self.stage[..self.uncompressed_left])?;
+            self.uncompressed_left -= taken;
             put(&mut self.output, &self.stage[..taken]);
         }
-        if self.plain_left == 0 {
+        if self.uncompressed_left == 0 {
             let length = source.take(&mut self.stage)?;
             if length > 0 {
                 self.write(inner, length);
@@ -120,8 +120,8 @@ impl RecordWriter {
         if let Some(codec) = self.gain.codec(length) {
             let began = clock::now();
             let mut stored = length;
-            self.output.append(RECORD_HEAD_BYTES + codecs::room_for(codec, length), |room| {
-                let (head, body) = room.split_at_mut(RECORD_HEAD_BYTES);
+            self.output.append(RECORD_HEAD_BYTES + codecs::space_for(codec, length), |space| {
+                let (head, body) = space.split_at_mut(RECORD_HEAD_BYTES);
                 stored = codecs::compress(codec, bytes, body).map_or(length, |stored| stored.min(length));
                 if stored == length {
                     return Ok(0);
@@ -140,8 +140,8 @@ impl RecordWriter {
 }
 
 fn put(output: &mut Output, bytes: &[u8]) {
-    output.append(bytes.len(), |room| {
-        room[..bytes.len()].copy_from_slice(bytes);
+    output.append(bytes.len(), |space| {
+        space[..bytes.len()].copy_from_slice(bytes);
         Ok(bytes.len())
     });
 }

@@ -1,11 +1,11 @@
-//! One connection under TLS: plain bytes on this side, records on the socket.
+//! One connection under TLS: unencrypted bytes on this side, records on the socket.
 //!
 //! It behaves like a socket, so that callers need not know of it: a receive returns what has arrived, a send accepts
 //! what it can, and neither blocks for longer than one system call. Two things differ, and callers must ask for both:
 //!
-//! - Bytes that a send accepted may still be here, encrypted, because the kernel had no room:
+//! - Bytes that a send accepted may still be here, encrypted, because the kernel had no space:
 //!   [`TlsStream::is_unflushed`]. The memory they came from is free all the same.
-//! - More may have arrived than a receive had room for. No descriptor announces the rest, so a driver must receive
+//! - More may have arrived than a receive had space for. No descriptor announces the rest, so a driver must receive
 //!   until nothing comes before it sleeps.
 //!
 //! Bytes are returned only after their record was authenticated. A record that was altered, cut short, repeated or left
@@ -26,7 +26,7 @@ use super::handshake::Handshake;
 use super::records::{CONTENT_BYTES_MAX, Opened, RECORD_BYTES_MAX, Records, alert_for};
 use super::{CertificateFault, Tls, TlsFault};
 use crate::connections::aligned_bytes::AlignedBytes;
-use crate::connections::record_buffers::{Output, Room, Source};
+use crate::connections::record_buffers::{Output, Source, Space};
 use crate::{Keys, TransportError};
 
 /// The initial size of the input buffer; the longest record fits.
@@ -36,9 +36,9 @@ const INPUT_BYTES_MAX: usize = SEND_BYTES_MAX + CONTENT_BYTES_MAX;
 /// Most bytes that one send encrypts: a batch of 64 pages with its header, in one system call. Paging takes about a
 /// quarter more CPU time with 64 KiB, and with 512 KiB too.
 const SEND_BYTES_MAX: usize = (256 << 10) + CONTENT_BYTES_MAX;
-/// Most encrypted bytes kept while the kernel has no room. They are ready when it has, and small enough for the cache.
+/// Most encrypted bytes kept while the kernel has no space. They are ready when it has, and small enough for the cache.
 const AHEAD_BYTES_MAX: usize = 256 << 10;
-/// Most bytes kept of a plain-text refusal's explanation.
+/// Most bytes kept of a plaintext refusal's explanation.
 const DETAIL_BYTES_MAX: usize = 4096;
 /// The first bytes of TLS records; anything else is not TLS.
 const RECORD_KINDS: std::ops::RangeInclusive<u8> = 20..=23;
@@ -59,7 +59,7 @@ pub(crate) struct TlsStream {
     input: AlignedBytes,
     start: usize,
     end: usize,
-    /// Decrypted bytes of `input`, before `start`, for which a receive had no room.
+    /// Decrypted bytes of `input`, before `start`, for which a receive had no space.
     surplus: Range<usize>,
     output: Output,
     peer_names: Vec<String>,
@@ -90,9 +90,9 @@ impl TlsStream {
         deadline: Instant,
     ) -> Result<Self, TransportError> {
         let mut stream = Self { is_derived: true, ..Self::client(socket, keys.tls(), label)? };
-        stream.output.append(HEADER_BYTES, |room| {
+        stream.output.append(HEADER_BYTES, |space| {
             let hello = Header { tag: Hello::Encrypt as u64, offset: keys.serial, ..Header::new(Kind::Hello, 0) };
-            room[..HEADER_BYTES].copy_from_slice(&hello.encode());
+            space[..HEADER_BYTES].copy_from_slice(&hello.encode());
             Ok(HEADER_BYTES)
         });
         stream.shake_hands(label, deadline).map_err(|error| match error {
@@ -126,7 +126,7 @@ impl TlsStream {
                     });
                 }
                 Err(error) => {
-                    let fault = self.explain_plain_peer(error, deadline);
+                    let fault = self.explain_unencrypted_peer(error, deadline);
                     return Err(TransportError::broken_by(
                         label.to_owned(),
                         "performing the TLS handshake",
@@ -191,8 +191,8 @@ impl TlsStream {
         !self.output.is_empty()
     }
 
-    /// The socket, and what was received instead of TLS. Use it after a receive failed with `PeerIsPlain`.
-    pub fn into_plain(self) -> (TcpStream, Vec<u8>) {
+    /// The socket, and what was received instead of TLS. Use it after a receive failed with `PeerIsUnencrypted`.
+    pub fn into_unencrypted(self) -> (TcpStream, Vec<u8>) {
         (self.socket, self.input[self.start..self.end].to_vec())
     }
 
@@ -207,16 +207,16 @@ impl TlsStream {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
         }
-        let mut room = Room::new(spans);
-        self.decrypt(&mut room)?;
-        room.check()?;
-        if room.filled == 0 && !room.is_full() && !self.over {
+        let mut space = Space::new(spans);
+        self.decrypt(&mut space)?;
+        space.check()?;
+        if space.filled == 0 && !space.is_full() && !self.over {
             // One system call at most, because waiting callers check their deadline in between.
             self.pull(wait)?;
-            self.decrypt(&mut room)?;
-            room.check()?;
+            self.decrypt(&mut space)?;
+            space.check()?;
         }
-        match room.filled {
+        match space.filled {
             0 if self.over => Ok(0),
             0 => Err(io::ErrorKind::WouldBlock.into()),
             filled => Ok(filled),
@@ -303,7 +303,7 @@ impl TlsStream {
                 // Wait for a whole header, so that the refusal can name the request.
                 let whole = self.end - self.start >= HEADER_BYTES;
                 return Err(if whole {
-                    TlsFault::PeerIsPlain(String::new()).into_io()
+                    TlsFault::PeerIsUnencrypted(String::new()).into_io()
                 } else {
                     io::ErrorKind::WouldBlock.into()
                 });
@@ -333,10 +333,10 @@ impl TlsStream {
         Ok(())
     }
 
-    /// Decrypts received bytes into `room`, and stops when that is full.
-    fn decrypt(&mut self, room: &mut Room<'_>) -> io::Result<()> {
-        while !room.is_full() && self.has_content()? {
-            self.surplus.start += room.put(&self.input[self.surplus.clone()]);
+    /// Decrypts received bytes into `space`, and stops when that is full.
+    fn decrypt(&mut self, space: &mut Space<'_>) -> io::Result<()> {
+        while !space.is_full() && self.has_content()? {
+            self.surplus.start += space.put(&self.input[self.surplus.clone()]);
         }
         Ok(())
     }
@@ -385,8 +385,8 @@ impl TlsStream {
     }
 
     /// Explains an error of the handshake. If the peer uses no TLS, adds what it said about that.
-    fn explain_plain_peer(&mut self, error: io::Error, deadline: Instant) -> io::Error {
-        if !matches!(TlsFault::of_io(&error), Some(TlsFault::PeerIsPlain(_))) {
+    fn explain_unencrypted_peer(&mut self, error: io::Error, deadline: Instant) -> io::Error {
+        if !matches!(TlsFault::of_io(&error), Some(TlsFault::PeerIsUnencrypted(_))) {
             return error;
         }
         loop {
@@ -401,8 +401,12 @@ impl TlsStream {
             }
             if let Some(detail) = bytes.get(HEADER_BYTES..HEADER_BYTES + length) {
                 let said = String::from_utf8_lossy(detail).into_owned();
-                return if self.is_derived { TlsFault::PeerHasCertificates(said) } else { TlsFault::PeerIsPlain(said) }
-                    .into_io();
+                return if self.is_derived {
+                    TlsFault::PeerHasCertificates(said)
+                } else {
+                    TlsFault::PeerIsUnencrypted(said)
+                }
+                .into_io();
             }
             let pulled = self.pull(Wait::Yes);
             let waits = pulled.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
@@ -495,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn data_before_the_close_arrives_whatever_room_receives_have() {
+    fn data_before_the_close_arrives_whatever_space_receives_have() {
         let (mut client, mut server) = pair(&tls_with_short_lived_keys(provider().cipher_suites[0]));
         send_all(&mut client, b"hello");
         drop(client);

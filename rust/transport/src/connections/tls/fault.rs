@@ -14,7 +14,7 @@ const ALERT: &str = "it ended TLS with the alert";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TlsFault {
     /// The peer uses no TLS, and this side requires it. Holds the peer's explanation, if it gave one.
-    PeerIsPlain(String),
+    PeerIsUnencrypted(String),
     /// The peer has certificate files, and this side has none. Holds the peer's explanation.
     PeerHasCertificates(String),
     /// This side rejected the peer's certificate.
@@ -51,7 +51,7 @@ impl TlsFault {
     /// The stable code.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::PeerIsPlain(_) | Self::PeerHasCertificates(_) => "tls_mismatch",
+            Self::PeerIsUnencrypted(_) | Self::PeerHasCertificates(_) => "tls_mismatch",
             Self::TheirCertificate(_) | Self::OurCertificate(_) => "certificate_refused",
             Self::Damaged(_) => "bad_frame",
         }
@@ -118,10 +118,10 @@ impl From<CertificateError> for CertificateFault {
 impl fmt::Display for TlsFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::PeerIsPlain(said) if said.is_empty() => {
+            Self::PeerIsUnencrypted(said) if said.is_empty() => {
                 write!(f, "does not use TLS, but this process does; set {VARIABLES} on both machines or on neither")
             }
-            Self::PeerIsPlain(said) => write!(f, "does not use TLS, but this process does ({said})"),
+            Self::PeerIsUnencrypted(said) => write!(f, "does not use TLS, but this process does ({said})"),
             Self::PeerHasCertificates(said) => write!(f, "has certificates, and this process has none ({said})"),
             Self::TheirCertificate(fault) => write!(f, "presented a certificate that was rejected: {fault}"),
             Self::OurCertificate(fault) => write!(f, "rejected the certificate of this process: {fault}"),

@@ -111,7 +111,7 @@ impl Handshake {
 fn carry_out<Data>(status: UnbufferedStatus<'_, '_, Data>, output: &mut Output) -> (usize, Result<Step, Error>) {
     let step = status.state.and_then(|state| match state {
         ConnectionState::EncodeTlsData(mut encode) => {
-            output.append(CONTENT_BYTES_MAX, |room| match encode.encode(room) {
+            output.append(CONTENT_BYTES_MAX, |space| match encode.encode(space) {
                 Ok(written) => Ok(written),
                 Err(EncodeError::InsufficientSize(InsufficientSizeError { required_size })) => Err(required_size),
                 Err(EncodeError::AlreadyEncoded) => Ok(0),

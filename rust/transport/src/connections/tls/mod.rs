@@ -1,14 +1,14 @@
 //! TLS 1.3 beneath the wire protocol, for clusters whose traffic must be unreadable on the network.
 //!
 //! Certificates come from files ([`Tls`] in a process's [`crate::Identity`]) or from the cluster's secret ([`Encryption`]).
-//! With files, both ends must have them; otherwise the connection is refused in plain text with a message that names the
-//! variables. There is no fallback to plain connections.
+//! With files, both ends must have them; otherwise the connection is refused in plaintext with a message that names the
+//! variables. There is no fallback to unencrypted connections.
 //!
 //! With files, both sides show a certificate signed by the cluster's authority, and are known by a name in it. The hellos of the
 //! wire protocol follow as without TLS: the secret proves membership in the cluster, the certificate proves which
 //! machine it is.
 //!
-//! Code above does not know whether a connection is plain or under TLS: see
+//! Code above does not know whether a connection is unencrypted or under TLS: see
 //! [`Stream`](crate::connections::stream::Stream). Reading order: [`Tls`], [`TlsStream`], `handshake`, `records`;
 //! [`Authority`] creates certificates.
 

@@ -107,7 +107,7 @@ impl Records {
         if self.is_key_update_requested || self.sending.sequence >= self.suite.common.confidentiality_limit - 1 {
             self.update_sending_key(output).map_err(failed)?;
         }
-        let length = source.take(content_room(output, limit.min(CONTENT_BYTES_MAX)))?;
+        let length = source.take(content_space(output, limit.min(CONTENT_BYTES_MAX)))?;
         if length > 0 {
             self.seal(ContentType::ApplicationData, length, output).map_err(failed)?;
         }
@@ -187,20 +187,20 @@ impl Records {
     }
 
     fn seal_message(&mut self, kind: ContentType, message: &[u8], output: &mut Output) -> Result<(), Error> {
-        content_room(output, message.len()).copy_from_slice(message);
+        content_space(output, message.len()).copy_from_slice(message);
         self.seal(kind, message.len(), output)
     }
 
-    /// Turns `length` bytes in the [`content_room`] of `output` into a record.
+    /// Turns `length` bytes in the [`content_space`] of `output` into a record.
     fn seal(&mut self, kind: ContentType, length: usize, output: &mut Output) -> Result<(), Error> {
         let sequence = self.sending.sequence;
         self.sending.sequence += 1;
         let body_length = length + 1 + self.sending.cipher.tag_len();
-        let (header, body) = output.room(HEADER_BYTES + body_length).split_at_mut(HEADER_BYTES);
-        let (plain, tag) = body.split_at_mut(length + 1);
+        let (header, body) = output.space(HEADER_BYTES + body_length).split_at_mut(HEADER_BYTES);
+        let (plaintext, tag) = body.split_at_mut(length + 1);
         header.copy_from_slice(&make_tls13_aad(body_length));
-        plain[length] = kind.into();
-        tag.copy_from_slice(self.sending.cipher.encrypt_in_place(sequence, header, plain)?.as_ref());
+        plaintext[length] = kind.into();
+        tag.copy_from_slice(self.sending.cipher.encrypt_in_place(sequence, header, plaintext)?.as_ref());
         output.filled(HEADER_BYTES + body_length);
         Ok(())
     }
@@ -218,9 +218,9 @@ pub(super) fn alert_for(error: &Error) -> Option<AlertDescription> {
     })
 }
 
-/// Where the content of the next record goes. There is room for the rest of the record around it.
-fn content_room(output: &mut Output, length: usize) -> &mut [u8] {
-    &mut output.room(RECORD_BYTES_MAX)[HEADER_BYTES..][..length]
+/// Where the content of the next record goes. There is space for the rest of the record around it.
+fn content_space(output: &mut Output, length: usize) -> &mut [u8] {
+    &mut output.space(RECORD_BYTES_MAX)[HEADER_BYTES..][..length]
 }
 
 fn encrypter(

@@ -48,7 +48,7 @@ impl BufferBudget {
         self.used_bytes.load(Ordering::Relaxed) > BUFFERED_BYTES_MAX
     }
 
-    /// How often there was no room so far.
+    /// How often there was no space so far.
     pub fn shortages(&self) -> u64 {
         self.shortages.load(Ordering::Relaxed)
     }

@@ -2,7 +2,7 @@
 //!
 //! While an answer waits to be sent, the connection reads nothing more. So a peer that does not take its answers is not
 //! served, and costs this side no more memory than one answer. Every unfinished frame and every answer has a deadline.
-//! A large message is not read until the server's [budget](super::buffer_budget) has room for it.
+//! A large message is not read until the server's [budget](super::buffer_budget) has space for it.
 
 use std::io;
 use std::net::Shutdown;
@@ -57,7 +57,7 @@ const TLS_GREETING: [u8; 2] = [22, 3];
 enum Phase {
     Head,
     Ranges(Header),
-    /// A message waits for room in the budget.
+    /// A message waits for space in the budget.
     Queued(Header),
     Collect {
         header: Header,
@@ -161,12 +161,12 @@ impl Connection {
         self.deadline.or(self.session.cache.deadline())
     }
 
-    /// Whether it waits for the answer to a message, or for room. If its socket reports an event meanwhile, the peer is gone.
+    /// Whether it waits for the answer to a message, or for space. If its socket reports an event meanwhile, the peer is gone.
     pub fn is_waiting(&self) -> bool {
         matches!(self.phase, Phase::Waiting { .. } | Phase::Queued(_)) && self.outgoing.is_none()
     }
 
-    /// Whether it waits for room. No socket event announces that.
+    /// Whether it waits for space. No socket event announces that.
     pub fn is_queued(&self) -> bool {
         matches!(self.phase, Phase::Queued(_))
     }
@@ -417,7 +417,7 @@ impl Connection {
         }
     }
 
-    /// Whether this is the hello with which a new plain connection announces TLS.
+    /// Whether this is the hello with which a new unencrypted connection announces TLS.
     fn begins_tls(&self, header: &Header) -> bool {
         self.session.is_fresh()
             && !self.session.is_encrypted
@@ -447,7 +447,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether there is room for the frame's payload.
+    /// Returns whether there is space for the frame's payload.
     fn begin_collecting(&mut self, shared: &Shared, header: Header) -> bool {
         let length = usize::try_from(header.length).expect("bounded by the header's check");
         let Some(reservation) = shared.buffers.reserve(length) else {
@@ -494,12 +494,12 @@ impl Connection {
     fn receive(&mut self, shared: &Shared) -> io::Result<bool> {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
-            self.has_all &= self.stream.plain().is_some();
+            self.has_all &= self.stream.unencrypted().is_some();
             let has_records = self.stream.has_records();
             match &mut self.phase {
                 // Records are verified in the stream's buffer, and copied from there. Neither way tears a page.
-                Phase::Land { landing, .. } if self.stream.plain().is_some() && landing.is_in_place() => {
-                    let landed = landing.receive(self.stream.plain().expect("looked at just now"))?;
+                Phase::Land { landing, .. } if self.stream.unencrypted().is_some() && landing.is_in_place() => {
+                    let landed = landing.receive(self.stream.unencrypted().expect("looked at just now"))?;
                     self.landed(shared, landed);
                     return Ok(true);
                 }
@@ -606,13 +606,13 @@ impl Connection {
         let sent = match outgoing.sent {
             _ if !verified.is_empty() => self.stream.send(&verified, Wait::No),
             0 if outgoing.parts.is_empty() => self.stream.send(&[Span::of_const(&outgoing.head)], Wait::No),
-            0 if JUST_OVER_A_SEGMENT.contains(&outgoing.length) && self.stream.plain().is_some() => {
+            0 if JUST_OVER_A_SEGMENT.contains(&outgoing.length) && self.stream.unencrypted().is_some() => {
                 self.stream.send(&unsent(outgoing, 0, FIRST_BYTES), Wait::No)
             }
             0 if outgoing.parts.len() == 1 && outgoing.length <= SEND_BYTES_MAX => {
                 self.stream.send(&[Span::of_const(&outgoing.head), outgoing.parts[0]], Wait::No)
             }
-            // All of it was accepted, but the kernel has no room for the last records.
+            // All of it was accepted, but the kernel has no space for the last records.
             sent if sent == outgoing.length => self.stream.flush(Wait::No).map(|()| 0),
             sent => self.stream.send(&unsent(outgoing, sent, SEND_BYTES_MAX), Wait::No),
         };
@@ -635,7 +635,8 @@ impl Connection {
                     } else if self.session.is_known() {
                         self.deadline = None;
                         // The reply that ends the handshake is the last frame without a checksum.
-                        if self.session.has(FEATURE_CHECKSUMS) && matches!(self.stream.base, BaseStream::Plain(_)) {
+                        if self.session.has(FEATURE_CHECKSUMS) && matches!(self.stream.base, BaseStream::Unencrypted(_))
+                        {
                             self.stream.base.add_checksums();
                         }
                     }
@@ -671,17 +672,17 @@ impl Connection {
         }
     }
 
-    /// Ends a connection on which TLS failed, so that the peer learns the reason: by a refusal in plain text if it
+    /// Ends a connection on which TLS failed, so that the peer learns the reason: by a refusal in plaintext if it
     /// speaks no TLS, otherwise by the alert already sent.
     fn refuse_tls(&mut self, shared: &Shared, fault: &TlsFault) -> io::Result<bool> {
         Counters::add(&shared.counters.tls_refused, 1);
-        if !matches!(fault, TlsFault::PeerIsPlain(_)) {
+        if !matches!(fault, TlsFault::PeerIsUnencrypted(_)) {
             self.phase = Phase::Closing;
             self.stream.base.shutdown(Shutdown::Write)?;
             self.deadline = Some(clock::now() + CLOSING_DEADLINE);
             return Ok(true);
         }
-        let said = self.stream.base.become_plain();
+        let said = self.stream.base.become_unencrypted();
         let head = said.first_chunk::<HEADER_BYTES>().and_then(|head| Header::decode(head).ok());
         let refusal = match &head {
             Some(_) => Refusal::new(

@@ -42,7 +42,7 @@ const UNPROVED_MAX: usize = 64;
 const DEADLINE_TICK: Duration = Duration::from_millis(250);
 /// While a server lacks connections or buffers, it closes those that hold one and have not moved for so many ticks.
 const STALLED_TICKS: u32 = 8;
-/// How often a message that waits for room tries again. Another loop may have made it.
+/// How often a message that waits for space tries again. Another loop may have made it.
 const QUEUE_TICK: Duration = Duration::from_millis(2);
 
 /// A connection, the request that waits on it, and its answer.
@@ -113,7 +113,7 @@ pub struct EventLoop {
     hot: Vec<u64>,
     /// Connections that used up their last turn and have more to do.
     unfinished: Vec<u64>,
-    /// Connections whose message waits for room, in order of arrival.
+    /// Connections whose message waits for space, in order of arrival.
     queued: VecDeque<u64>,
     /// The server's counts of refused connections and of shortages of buffers, at the last tick.
     turned_away_before: u64,
@@ -292,7 +292,7 @@ impl EventLoop {
         }
     }
 
-    /// Lets waiting messages begin while there is room.
+    /// Lets waiting messages begin while there is space.
     fn serve_queued(&mut self) {
         while let Some(&token) = self.queued.front() {
             self.turn(token);

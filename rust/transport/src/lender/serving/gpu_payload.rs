@@ -108,11 +108,11 @@ impl GpuLanding {
     }
 
     /// The free part of the buffer that is being filled, no larger than what is to come.
-    fn room(&mut self) -> Result<Span, Refusal> {
+    fn space(&mut self) -> Result<Span, Refusal> {
         if self.buffer.is_none() {
             self.buffer = Some(Staged::take().map_err(|error| gpu_failed(&error))?);
         }
-        let whole = self.buffer.as_ref().expect("taken just now").room();
+        let whole = self.buffer.as_ref().expect("taken just now").space();
         let length = usize::try_from(self.left).unwrap_or(usize::MAX).min(whole.len() - self.filled);
         Ok(whole.part(self.filled, length).expect("a full buffer was handed to the GPU"))
     }
@@ -120,12 +120,12 @@ impl GpuLanding {
     fn take(&mut self, bytes: &[u8]) -> (usize, Landed) {
         let mut used = 0;
         while self.left > 0 && used < bytes.len() {
-            let room = match self.room() {
-                Ok(room) => room,
+            let space = match self.space() {
+                Ok(space) => space,
                 Err(refusal) => return (used, Landed::Refused(refusal)),
             };
-            let part = room.len().min(bytes.len() - used);
-            room.copy_from(&bytes[used..used + part]);
+            let part = space.len().min(bytes.len() - used);
+            space.copy_from(&bytes[used..used + part]);
             used += part;
             if let Err(refusal) = self.arrived(part) {
                 return (used, Landed::Refused(refusal));
@@ -135,12 +135,12 @@ impl GpuLanding {
     }
 
     fn receive(&mut self, stream: &TcpStream) -> io::Result<Landed> {
-        let room = match self.room() {
-            Ok(room) => room,
+        let space = match self.space() {
+            Ok(space) => space,
             Err(refusal) => return Ok(Landed::Refused(refusal)),
         };
         // Meanwhile, the GPU copies the previous buffer.
-        let received = socket::receive(stream, &[room], Wait::No);
+        let received = socket::receive(stream, &[space], Wait::No);
         if let Err(refusal) = settle(&mut self.running) {
             self.left -= received.as_ref().map_or(0, |bytes| *bytes as u64);
             return Ok(Landed::Refused(refusal));
@@ -204,7 +204,7 @@ impl GpuAnswer {
         self.settle()?;
         let Some((buffer, length)) = self.ahead.take() else { return Ok(None) };
         self.stage()?;
-        let part = buffer.room().part(0, length).expect("it was staged there");
+        let part = buffer.space().part(0, length).expect("it was staged there");
         Ok(Some((buffer, part)))
     }
 

@@ -134,7 +134,7 @@ class CelestiaLayer:
     async def cursor_before(self, commitment: Commitment) -> Cursor:
         """The beginning of the block in which the archive has first seen a blob."""
         place = await self._archive.place_of(commitment)
-        return START if place is None else _spell(place.height, 0)
+        return START if place is None else _format(place.height, 0)
 
     def without_archive(self) -> Layer:
         """The blobs that the node has now, without the archive."""
@@ -192,7 +192,7 @@ class CelestiaLayer:
                     "by this archive; rebuild from a snapshot or from another layer",
                     layer=self.name,
                     height=first,
-                    after=_spell(tail, 0),
+                    after=_format(tail, 0),
                 )
             is_holed = not after and covered.first <= covered.last < tail - 1
             end = covered.last + 1 if is_holed else tail
@@ -353,8 +353,8 @@ class CelestiaLayer:
             except BlobDamaged, BlobMissing:
                 damaged.append(place.commitment)
         if len(places) < count_max:
-            return Scan(kept, _spell(tail, 0), is_end=True, damaged=damaged)
-        return Scan(kept, _spell(places[-1].height, places[-1].ordinal + 1), is_end=False, damaged=damaged)
+            return Scan(kept, _format(tail, 0), is_end=True, damaged=damaged)
+        return Scan(kept, _format(places[-1].height, places[-1].ordinal + 1), is_end=False, damaged=damaged)
 
     async def _from_chain(
         self, height: int, ordinal: int, head: int, count_max: int, deadline: Deadline, *, completes: bool = True
@@ -372,13 +372,13 @@ class CelestiaLayer:
                 if read.height == height and found.place.ordinal < ordinal:
                     continue
                 if len(kept) == count_max:
-                    return Scan(kept, _spell(read.height, found.place.ordinal), False, damaged, foreign_count, keys)
+                    return Scan(kept, _format(read.height, found.place.ordinal), False, damaged, foreign_count, keys)
                 kept.append(Kept(found.place.commitment, read.height, found.blob))
             is_request_over = (read.height - height + 1) % CELESTIA_HEIGHTS_AT_ONCE == 0
             if is_request_over and read.height < last and deadline.left_ms < self._timeout_ms / 2:
                 # After a timeout, the reader of a slow node would begin at the same height again and again.
-                return Scan(kept, _spell(read.height + 1, 0), False, damaged, foreign_count, keys)
-        after = _spell(last + 1, 0) if last >= height else _spell(height, ordinal)
+                return Scan(kept, _format(read.height + 1, 0), False, damaged, foreign_count, keys)
+        after = _format(last + 1, 0) if last >= height else _format(height, ordinal)
         return Scan(kept, after, last >= head, damaged, foreign_count, keys)
 
 
@@ -425,5 +425,5 @@ def _parse(cursor: Cursor) -> tuple[int, int]:
     return whole_number(height, cursor, LAYER), whole_number(ordinal, cursor, LAYER)
 
 
-def _spell(height: int, ordinal: int) -> Cursor:
+def _format(height: int, ordinal: int) -> Cursor:
     return Cursor(f"{height}:{ordinal}")

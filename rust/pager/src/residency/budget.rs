@@ -1,7 +1,7 @@
-//! How many pages may be in local memory, and who waits for room.
+//! How many pages may be in local memory, and who waits for capacity.
 //!
-//! A thread takes room before it fetches pages. The evictor gives the room back when pages have left. The evictor
-//! starts before all room is taken, so that a fault seldom has to wait. A fault that finds no room waits until there is
+//! A thread takes capacity before it fetches pages. The evictor gives the capacity back when pages have left. The evictor
+//! starts before all capacity is taken, so that a fault seldom has to wait. A fault that finds no capacity waits until there is
 //! some. It never evicts pages itself.
 //!
 //! [`weft_paging::eviction`] decides which pages leave.
@@ -14,21 +14,21 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::Waker;
 
-/// The evictor starts when less than this part of the room is free, and stops at twice as much. The free part holds no
+/// The evictor starts when less than this part of the budget is free, and stops at twice as much. The free part holds no
 /// pages, so it is small: with a sixteenth, a sort in three quarters of its memory moved 1.4 times as many pages.
 const FREE_PART: u64 = 64;
 /// Fewest free pages it aims at: 2 MiB, which a fast network fills in a millisecond.
 const FREE_PAGES_MIN: u64 = 512;
-/// The same in a crowded room: two batches of readahead. With 512, GNU sort in a quarter of its memory faults three times as often.
+/// The same in a crowded budget: two batches of readahead. With 512, GNU sort in a quarter of its memory faults three times as often.
 const CROWDED_FREE_PAGES_MIN: u64 = 128;
-/// A small room keeps fewer free than that, but this part.
-const SMALL_ROOM_FREE_PART: u64 = 16;
+/// A small budget keeps fewer free than that, but this part.
+const SMALL_CAPACITY_FREE_PART: u64 = 16;
 /// Most free pages it aims at.
 const FREE_PAGES_MAX: u64 = 8192;
 
 type Loops = Vec<Arc<Waker>>;
 
-/// The room for pages of one window.
+/// The capacity for pages of one window.
 #[derive(Debug)]
 pub(crate) struct Budget {
     limit: AtomicU64,
@@ -36,20 +36,20 @@ pub(crate) struct Budget {
     used: AtomicU64,
     /// How many pages there may be while none can leave; 0 otherwise.
     stuck_limit: AtomicU64,
-    /// Orders waiting for room with announcing it, and holds the event loops that wait.
+    /// Orders waiting for capacity with announcing it, and holds the event loops that wait.
     waiting: Mutex<Loops>,
-    /// How many threads and loops wait for room, so that giving it back costs nothing if there are none.
+    /// How many threads and loops wait for capacity, so that giving it back costs nothing if there are none.
     waiters: AtomicUsize,
-    /// Room was given back.
+    /// Capacity was given back.
     freed: Condvar,
-    /// Room runs short.
+    /// Capacity runs short.
     short: Condvar,
     evictor_asleep: AtomicBool,
     is_crowded: AtomicBool,
 }
 
 impl Budget {
-    /// Room for `limit` pages; [`u64::MAX`] for as many as come.
+    /// Capacity for `limit` pages; [`u64::MAX`] for as many as come.
     pub fn new(limit: u64) -> Self {
         Self {
             limit: AtomicU64::new(limit),
@@ -72,13 +72,13 @@ impl Budget {
     /// Changes the limit. If more pages are here, the evictor begins at once.
     pub fn set_limit(&self, limit: u64) {
         if self.limit.swap(limit, Ordering::AcqRel) != limit {
-            self.announce_room();
+            self.announce_capacity();
             self.wake_evictor();
         }
     }
 
     /// Records whether most resident pages refault as soon as they are evicted. Each free page then costs faults, and those
-    /// are for single pages, which need little free room.
+    /// are for single pages, which need little free capacity.
     pub fn set_crowded(&self, is_crowded: bool) {
         self.is_crowded.store(is_crowded, Ordering::Relaxed);
     }
@@ -93,7 +93,7 @@ impl Budget {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Takes room for `pages` if there is enough.
+    /// Takes capacity for `pages` if there is enough.
     pub fn try_take(&self, pages: u64) -> bool {
         let fits = |used: u64| (used + pages <= self.most()).then_some(used + pages);
         let taken = self.used.try_update(Ordering::AcqRel, Ordering::Acquire, fits).is_ok();
@@ -101,12 +101,12 @@ impl Budget {
         taken
     }
 
-    /// Takes room for `pages`, and waits for it until the deadline. Returns whether it got any.
+    /// Takes capacity for `pages`, and waits for it until the deadline. Returns whether it got any.
     pub fn take(&self, pages: u64, deadline: Instant) -> bool {
         while !self.try_take(pages) {
             let _counted = Waiting::new(&self.waiters);
             let guard = self.waiting.lock_unpoisoned();
-            // Checked again under the lock, because room is given back and announced under it.
+            // Checked again under the lock, because capacity is given back and announced under it.
             if self.used.load(Ordering::SeqCst) + pages <= self.most() {
                 continue;
             }
@@ -118,7 +118,7 @@ impl Budget {
         true
     }
 
-    /// Takes room for `pages` if there is enough. If not, `waker` is woken when there may be.
+    /// Takes capacity for `pages` if there is enough. If not, `waker` is woken when there may be.
     pub fn take_or_wake(&self, pages: u64, waker: &Arc<Waker>) -> bool {
         if self.try_take(pages) {
             return true;
@@ -129,33 +129,33 @@ impl Budget {
             self.waiters.fetch_add(1, Ordering::SeqCst);
         }
         drop(loops);
-        // Room that was given back before the loop was counted is found now.
+        // Capacity that was given back before the loop was counted is found now.
         self.try_take(pages)
     }
 
-    fn announce_room(&self) {
+    fn announce_capacity(&self) {
         let mut loops = self.waiting.lock_unpoisoned();
         self.waiters.fetch_sub(loops.len(), Ordering::SeqCst);
         loops.drain(..).for_each(|waker| waker.wake());
         self.freed.notify_all();
     }
 
-    /// Takes room whether there is any or not: for pages that are here already, and for threads that eviction itself
+    /// Takes capacity whether there is any or not: for pages that are here already, and for threads that eviction itself
     /// waits for.
     pub fn take_always(&self, pages: u64) {
         self.used.fetch_add(pages, Ordering::AcqRel);
         self.wake_evictor_if_short();
     }
 
-    /// Gives room back.
+    /// Gives capacity back.
     pub fn give_back(&self, pages: u64) {
         if pages == 0 {
             return;
         }
-        // Sequentially consistent on both sides: a thread that waits either finds this room or is counted here.
+        // Sequentially consistent on both sides: a thread that waits either finds this capacity or is counted here.
         self.used.fetch_sub(pages, Ordering::SeqCst);
         if self.waiters.load(Ordering::SeqCst) > 0 {
-            self.announce_room();
+            self.announce_capacity();
         }
     }
 
@@ -172,16 +172,16 @@ impl Budget {
 
     fn set_stuck_limit(&self, pages: u64) {
         if self.stuck_limit.swap(pages, Ordering::AcqRel) != pages {
-            self.announce_room();
+            self.announce_capacity();
         }
     }
 
-    /// How many pages should leave now; 0 while there is enough room.
+    /// How many pages should leave now; 0 while there is enough capacity.
     pub fn excess(&self) -> u64 {
         (self.used() + 2 * self.low_mark()).saturating_sub(self.limit())
     }
 
-    /// Returns when room runs short or [`Budget::wake_evictor`] was called, at the latest after `limit`; at once if
+    /// Returns when capacity runs short or [`Budget::wake_evictor`] was called, at the latest after `limit`; at once if
     /// `stopped`. For the evictor.
     pub fn await_shortage(&self, limit: Duration, stopped: impl FnOnce() -> bool) {
         let guard = self.waiting.lock_unpoisoned();
@@ -200,7 +200,7 @@ impl Budget {
         }
     }
 
-    /// Wakes the evictor, whether room is short or not.
+    /// Wakes the evictor, whether capacity is short or not.
     pub fn wake_evictor(&self) {
         let _guard = self.waiting.lock_unpoisoned();
         self.short.notify_all();
@@ -219,7 +219,7 @@ impl Budget {
     fn low_mark(&self) -> u64 {
         let limit = self.limit();
         let least = if self.is_crowded.load(Ordering::Relaxed) { CROWDED_FREE_PAGES_MIN } else { FREE_PAGES_MIN };
-        let least = least.min(limit / SMALL_ROOM_FREE_PART);
+        let least = least.min(limit / SMALL_CAPACITY_FREE_PART);
         (limit / FREE_PART).clamp(least, FREE_PAGES_MAX)
     }
 }
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_bounded_and_waited_for() {
+    fn capacity_is_bounded_and_waited_for() {
         let budget = Budget::new(100);
         assert!(budget.try_take(100) && !budget.try_take(1));
         assert!(!budget.take(1, clock::now()));
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn crowded_room_keeps_fewer_pages_free_unless_it_is_large() {
+    fn crowded_capacity_keeps_fewer_pages_free_unless_it_is_large() {
         let free_pages = |limit| {
             let budget = Budget::new(limit);
             budget.take_always(limit);
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn evictor_wakes_before_room_runs_out() {
+    fn evictor_wakes_before_capacity_runs_out() {
         let budget = Budget::new(160);
         assert_eq!(budget.excess(), 0);
         std::thread::scope(|scope| {

@@ -1,8 +1,8 @@
-//! Neighbours, which are other processes on the same host: their identity, memory shared with them, and copies from and
+//! Local peers, which are other processes on the same host: their identity, memory shared with them, and copies from and
 //! to their memory.
 //!
 //! Processes talk over an abstract UNIX socket, one record at a time, and the kernel tells who created the socket.
-//! State that both sides must see at once is on a [`Slate`], a sealed piece of shared memory that one side creates and
+//! State that both sides must see at once is on a [`CounterPage`], a sealed piece of shared memory that one side creates and
 //! passes to the other.
 
 use std::io::{self, IoSlice, IoSliceMut};
@@ -19,14 +19,14 @@ use rustix::net::{
 
 use crate::memory::Span;
 
-/// Longest record on a neighbour's socket, in bytes.
+/// Longest record on a local peer's socket, in bytes.
 pub const RECORD_BYTES_MAX: usize = 4096;
 /// Most ranges passed to the kernel in one call (`IOV_MAX`).
 const VECTORS_MAX: usize = 1024;
 /// Lists of up to this many ranges need no allocation.
 const VECTORS_FEW: usize = 4;
 
-/// Identifies what two processes must share to be neighbours: the kernel's boot id, and the PID and network namespaces.
+/// Identifies what two processes must share to be local peers: the kernel's boot id, and the PID and network namespaces.
 /// Empty if the kernel does not say.
 pub fn machine() -> String {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
@@ -53,7 +53,7 @@ pub struct Credentials {
     pub user: u32,
 }
 
-/// A socket on which neighbours connect.
+/// A socket on which local peers connect.
 #[derive(Debug)]
 pub struct Listener(OwnedFd);
 
@@ -70,7 +70,7 @@ impl Listener {
         Ok(Self(socket))
     }
 
-    /// Accepts the next neighbour; `WouldBlock` if there is none.
+    /// Accepts the next local peer; `WouldBlock` if there is none.
     ///
     /// # Errors
     /// The socket's.
@@ -86,7 +86,7 @@ impl AsFd for Listener {
     }
 }
 
-/// A connection to a neighbour. It never blocks.
+/// A connection to a local peer. It never blocks.
 #[derive(Debug)]
 pub struct Connection(OwnedFd);
 
@@ -114,7 +114,7 @@ impl Connection {
     /// Sends one record, and optionally a descriptor.
     ///
     /// # Errors
-    /// `WouldBlock` if the neighbour does not read its records; the connection has ended.
+    /// `WouldBlock` if the local peer does not read its records; the connection has ended.
     pub fn send(&self, record: &[u8], descriptor: Option<BorrowedFd<'_>>) -> io::Result<()> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -127,7 +127,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Receives one record, and the descriptor sent with it. Zero bytes mean that the neighbour is gone.
+    /// Receives one record, and the descriptor sent with it. Zero bytes mean that the local peer is gone.
     ///
     /// # Errors
     /// `WouldBlock` if there is none.
@@ -145,7 +145,7 @@ impl Connection {
         Ok((received.bytes, found))
     }
 
-    /// Whether the neighbour has closed the connection, or its process has ended.
+    /// Whether the local peer has closed the connection, or its process has ended.
     pub fn is_over(&self) -> bool {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
         let mut one = [PollFd::new(&self.0, PollFlags::RDHUP)];
@@ -170,42 +170,42 @@ impl AsFd for Connection {
     }
 }
 
-/// The number of places on a slate.
+/// The number of places on a counter page.
 pub const PLACES: usize = 4095;
-const SLATE_BYTES: usize = (PLACES + 1) * 16;
+const COUNTER_PAGE_BYTES: usize = (PLACES + 1) * 16;
 
 /// Page-aligned memory shared by two processes: one word for its creator, and places with two counters each.
 #[derive(Debug)]
-pub struct Slate {
+pub struct CounterPage {
     base: *mut u8,
     descriptor: OwnedFd,
 }
 
-// SAFETY: all access is atomic and within the mapping, which lives as long as the slate.
-unsafe impl Send for Slate {}
+// SAFETY: all access is atomic and within the mapping, which lives as long as the counter page.
+unsafe impl Send for CounterPage {}
 // SAFETY: as above.
-unsafe impl Sync for Slate {}
+unsafe impl Sync for CounterPage {}
 
-impl Slate {
-    /// Creates a slate of zeros that can neither shrink nor grow.
+impl CounterPage {
+    /// Creates a counter page of zeros that can neither shrink nor grow.
     ///
     /// # Errors
     /// Out of memory or descriptors.
     pub fn make() -> io::Result<Self> {
         let descriptor = memfd_create("weft-slate", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
-        rustix::fs::ftruncate(&descriptor, SLATE_BYTES as u64)?;
+        rustix::fs::ftruncate(&descriptor, COUNTER_PAGE_BYTES as u64)?;
         fcntl_add_seals(&descriptor, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
         Self::map(descriptor)
     }
 
-    /// Maps a neighbour's slate. It must be sealed: if it shrank while in use, this process would be killed.
+    /// Maps a local peer's counter page. It must be sealed: if it shrank while in use, this process would be killed.
     ///
     /// # Errors
-    /// `InvalidData` if the descriptor is not a slate.
+    /// `InvalidData` if the descriptor is not a counter page.
     pub fn take(descriptor: OwnedFd) -> io::Result<Self> {
         let sealed = fcntl_get_seals(&descriptor)?.contains(SealFlags::SHRINK);
         let size = rustix::fs::fstat(&descriptor)?.st_size;
-        if !sealed || size != i64::try_from(SLATE_BYTES).expect("it is small") {
+        if !sealed || size != i64::try_from(COUNTER_PAGE_BYTES).expect("it is small") {
             return Err(io::ErrorKind::InvalidData.into());
         }
         Self::map(descriptor)
@@ -214,11 +214,11 @@ impl Slate {
     fn map(descriptor: OwnedFd) -> io::Result<Self> {
         let rights = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: a fresh mapping at an address of the kernel's choice aliases nothing.
-        let base = unsafe { mmap(std::ptr::null_mut(), SLATE_BYTES, rights, MapFlags::SHARED, &descriptor, 0)? };
+        let base = unsafe { mmap(std::ptr::null_mut(), COUNTER_PAGE_BYTES, rights, MapFlags::SHARED, &descriptor, 0)? };
         Ok(Self { base: base.cast(), descriptor })
     }
 
-    /// The creator's word, which identifies a neighbour's memory.
+    /// The creator's word, which identifies a local peer's memory.
     pub fn word(&self) -> &AtomicU64 {
         // SAFETY: the first sixteen bytes of the mapping are reserved for this, aligned, as long as `self` lives; both
         // sides access them only as atomics.
@@ -240,22 +240,22 @@ impl Slate {
         self.base as u64
     }
 
-    /// The descriptor to pass to a neighbour.
+    /// The descriptor to pass to a local peer.
     pub fn descriptor(&self) -> BorrowedFd<'_> {
         self.descriptor.as_fd()
     }
 }
 
-impl Drop for Slate {
+impl Drop for CounterPage {
     fn drop(&mut self) {
         // SAFETY: we mapped the range with this length, and it is unmapped once; borrows of it have ended.
         unsafe {
-            let _ = munmap(self.base.cast(), SLATE_BYTES);
+            let _ = munmap(self.base.cast(), COUNTER_PAGE_BYTES);
         }
     }
 }
 
-/// A range of a neighbour's memory, in its addresses.
+/// A range of a local peer's memory, in its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remote {
     /// The first address.
@@ -264,24 +264,24 @@ pub struct Remote {
     pub length: usize,
 }
 
-/// Copies a neighbour's memory into this process, completely or with an error.
+/// Copies a local peer's memory into this process, completely or with an error.
 ///
 /// # Errors
 /// `PermissionDenied` if the kernel isolates the processes, `NotFound` if the process is gone, `InvalidInput` if the
 /// memory is not mapped.
 pub fn read_memory(process: i32, from: &[Remote], into: &[Span]) -> io::Result<()> {
-    // SAFETY: spans are mapped and writable by their constructors' contracts; the kernel checks the neighbour's side.
+    // SAFETY: spans are mapped and writable by their constructors' contracts; the kernel checks the local peer's side.
     copy(from, into, |local, remote| unsafe {
         libc::process_vm_readv(process, local.as_ptr(), local.len() as _, remote.as_ptr(), remote.len() as _, 0)
     })
 }
 
-/// Copies this process's memory into a neighbour's. After an error, a part may have been copied.
+/// Copies this process's memory into a local peer's. After an error, a part may have been copied.
 ///
 /// # Errors
 /// As [`read_memory`].
 pub fn write_memory(process: i32, into: &[Remote], from: &[Span]) -> io::Result<()> {
-    // SAFETY: spans are mapped and readable by their constructors' contracts; the kernel checks the neighbour's side.
+    // SAFETY: spans are mapped and readable by their constructors' contracts; the kernel checks the local peer's side.
     copy(into, from, |local, remote| unsafe {
         libc::process_vm_writev(process, local.as_ptr(), local.len() as _, remote.as_ptr(), remote.len() as _, 0)
     })
@@ -363,15 +363,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slate_is_shared_with_its_receiver() {
-        let mine = Slate::make().expect("memory");
-        let theirs = Slate::take(mine.descriptor().try_clone_to_owned().expect("a descriptor")).expect("it is one");
+    fn counter_page_is_shared_with_its_receiver() {
+        let mine = CounterPage::make().expect("memory");
+        let theirs =
+            CounterPage::take(mine.descriptor().try_clone_to_owned().expect("a descriptor")).expect("it is one");
         mine.word().store(7, Ordering::SeqCst);
         theirs.place(PLACES - 1).1.store(9, Ordering::SeqCst);
         assert_eq!((theirs.word().load(Ordering::SeqCst), mine.place(PLACES - 1).1.load(Ordering::SeqCst)), (7, 9));
         let plain = memfd_create("plain", MemfdFlags::CLOEXEC).expect("memory");
-        rustix::fs::ftruncate(&plain, SLATE_BYTES as u64).expect("memory");
-        assert_eq!(Slate::take(plain).expect_err("it may shrink").kind(), io::ErrorKind::InvalidData);
+        rustix::fs::ftruncate(&plain, COUNTER_PAGE_BYTES as u64).expect("memory");
+        assert_eq!(CounterPage::take(plain).expect_err("it may shrink").kind(), io::ErrorKind::InvalidData);
     }
 
     #[test]

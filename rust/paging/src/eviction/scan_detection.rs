@@ -1,0 +1,206 @@
+//! The scans of a program through its pages, as far as blocks that arrive show them.
+
+use super::block_set::BlockSet;
+
+/// Scans followed at a time: a quicksort has two, a loop over columns one for each.
+const SCANS_MAX: usize = 4;
+/// Blocks that arrive in order before they count as a scan.
+const BLOCKS_MIN: u32 = 3;
+/// How far apart they may be: read-ahead may have brought the one in between.
+const STEP_MAX: u32 = 2;
+/// A scan has ended when this many blocks arrived since it last moved.
+const PAUSE_MAX: u32 = 32;
+/// A read-only scan passes a few dirty blocks too, such as those that return from the compressed tier.
+const DIRTY_BEHIND_MAX: u32 = 16;
+
+/// Blocks that arrived in order, forwards or backwards.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Scan {
+    /// The last of them.
+    pub at: u32,
+    pub backwards: bool,
+    /// How many there were.
+    blocks: u32,
+    /// How many of them had been here before, plus the resident blocks that it crossed on its way to those.
+    pub repeated: u32,
+    /// How many blocks had arrived at all when it last moved.
+    moved: u32,
+    pub pass: Pass,
+    /// Its pass before it last wrapped around, and the last block of that.
+    pub previous: Pass,
+    wrapped_at: u32,
+}
+
+impl Scan {
+    /// Whether its previous pass went as far as `block`.
+    pub fn reached_before(self, block: u32) -> bool {
+        if self.backwards { block >= self.wrapped_at } else { block <= self.wrapped_at }
+    }
+}
+
+/// What a scan has shown since it began or last wrapped around.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pass {
+    /// How many blocks it has refetched.
+    pub refetched: u32,
+    /// Whether the block that was last evicted ahead of it was dirty.
+    pub is_dirty_ahead: bool,
+    /// Of the blocks lately evicted behind it, how many more were dirty than clean.
+    dirty_behind: u32,
+}
+
+impl Pass {
+    /// Whether it seems to modify nothing.
+    pub fn is_read_only(self) -> bool {
+        self.dirty_behind <= DIRTY_BEHIND_MAX
+    }
+}
+
+/// The latest scans, and the blocks that they may bring back.
+#[derive(Debug)]
+pub(super) struct Scans {
+    /// The one that moved last is the last.
+    scans: [Scan; SCANS_MAX],
+    /// Blocks that left and have not come back.
+    away: BlockSet,
+    /// The last block of the window.
+    end: u32,
+    /// How many blocks have arrived.
+    arrivals: u32,
+}
+
+impl Scans {
+    /// No scans, in a window of `blocks` blocks.
+    pub fn new(blocks: u64) -> Self {
+        let end = u32::try_from(blocks).expect("a window has fewer than 2^32 blocks").saturating_sub(1);
+        Self { scans: Default::default(), away: BlockSet::default(), end, arrivals: 0 }
+    }
+
+    /// Records that a block left.
+    pub fn left(&mut self, block: u32) {
+        self.away.insert(block);
+    }
+
+    /// Records whether an evicted block was dirty.
+    pub fn evicted(&mut self, block: u32, is_dirty: bool) {
+        for scan in &mut self.scans {
+            if (block < scan.at) == scan.backwards {
+                scan.pass.is_dirty_ahead = is_dirty;
+            } else {
+                scan.pass.dirty_behind = scan.pass.dirty_behind.saturating_add_signed(if is_dirty { 1 } else { -1 });
+            }
+        }
+    }
+
+    /// Records that a block did not leave after all.
+    pub fn stayed(&mut self, block: u32) {
+        self.away.remove(block);
+    }
+
+    /// Records that a block arrived beside the `resident` ones. Returns `false` if it came back, and not because a scan
+    /// reached it.
+    pub fn arrived(&mut self, block: u32, resident: &BlockSet) -> bool {
+        let direction = |scan: &Scan| self.direction(*scan, block);
+        let found = self.scans.iter().enumerate().rev().find_map(|(index, scan)| Some((index, direction(scan)?)));
+        let came_back = self.away.remove(block);
+        let (index, mut scan) = match found {
+            Some((index, backwards)) => (index, Scan { backwards, ..self.scans[index] }),
+            None => (0, Scan::default()),
+        };
+        self.arrivals = self.arrivals.wrapping_add(1);
+        let has_wrapped = (block < scan.at) != scan.backwards;
+        if has_wrapped {
+            (scan.previous, scan.wrapped_at) = (std::mem::take(&mut scan.pass), scan.at);
+        }
+        let has_crossed = found.is_some() && came_back && !has_wrapped;
+        let crossed = if has_crossed { resident.count(scan.at.min(block) + 1..scan.at.max(block)) } else { 0 };
+        self.scans[index] = Scan {
+            at: block,
+            blocks: scan.blocks.saturating_add(1),
+            repeated: scan.repeated.saturating_add(u32::from(came_back) + crossed),
+            moved: self.arrivals,
+            pass: Pass { refetched: scan.pass.refetched.saturating_add(u32::from(came_back)), ..scan.pass },
+            ..scan
+        };
+        self.scans[index..].rotate_left(1);
+        found.is_some() || !came_back
+    }
+
+    /// The scans that go on, the latest first.
+    pub fn active(&self) -> impl Iterator<Item = Scan> {
+        let goes_on = |scan: &&Scan| scan.blocks >= BLOCKS_MIN && self.arrivals.wrapping_sub(scan.moved) < PAUSE_MAX;
+        self.scans.iter().rev().filter(goes_on).copied()
+    }
+
+    /// How many blocks the nearest scan still has to go to `block`; `None` if it is ahead of none.
+    pub fn distance(&self, block: u32) -> Option<u32> {
+        let is_ahead = |scan: &Scan| block != scan.at && (block < scan.at) == scan.backwards;
+        self.active().filter(is_ahead).map(|scan| scan.at.abs_diff(block)).min()
+    }
+
+    /// Whether another scan comes behind this one, in the same direction.
+    pub fn is_followed(&self, scan: Scan) -> bool {
+        let is_behind = |other: Scan| other.at != scan.at && (other.at > scan.at) == scan.backwards;
+        self.active().any(|other| other.backwards == scan.backwards && is_behind(other))
+    }
+
+    /// The last block of the window that a scan reaches.
+    pub fn end_of(&self, scan: Scan) -> u32 {
+        if scan.backwards { 0 } else { self.end }
+    }
+
+    /// Whether `scan` goes backwards with `block` as its next one; `None` if that is not the next.
+    fn direction(&self, scan: Scan, block: u32) -> Option<bool> {
+        let backwards = block < scan.at;
+        let is_near = (1..=STEP_MAX).contains(&scan.at.abs_diff(block));
+        match scan.blocks {
+            0 => None,
+            1 => is_near.then_some(backwards),
+            _ if is_near && backwards == scan.backwards => Some(backwards),
+            _ => (self.next_away(scan) == Some(block)).then_some(scan.backwards),
+        }
+    }
+
+    /// The block that this scan misses next: the program passes those that are here. At the window's end, it begins anew.
+    fn next_away(&self, scan: Scan) -> Option<u32> {
+        let (next, start) = if scan.backwards { (scan.at.checked_sub(1), self.end) } else { (Some(scan.at + 1), 0) };
+        next.and_then(|next| self.away.nearest(next, scan.backwards))
+            .or_else(|| self.away.nearest(start, scan.backwards))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interleaved_scans_are_told_apart() {
+        let (mut scans, resident) = (Scans::new(1000), BlockSet::default());
+        for step in 0..10 {
+            assert!([step, 100 - step, 200 + 2 * step].into_iter().all(|block| scans.arrived(block, &resident)));
+        }
+        let active: Vec<_> = scans.active().map(|scan| (scan.at, scan.backwards)).collect();
+        assert_eq!(active, [(218, false), (91, true), (9, false)]);
+        assert_eq!(
+            [30, 80, 95, 300, 5].map(|block| scans.distance(block)),
+            [Some(21), Some(11), Some(86), Some(82), Some(86)]
+        );
+        (0..PAUSE_MAX).for_each(|step| {
+            scans.arrived(300 + 10 * step, &resident);
+        });
+        assert_eq!((scans.active().count(), scans.distance(300)), (0, None));
+    }
+
+    #[test]
+    fn scan_goes_on_behind_blocks_that_are_here() {
+        let (mut scans, resident) = (Scans::new(1000), BlockSet::default());
+        [10, 500, 700].into_iter().for_each(|block| scans.left(block));
+        for (block, expected) in [(0, true), (1, true), (2, true), (700, false), (10, true), (500, true)] {
+            assert_eq!(scans.arrived(block, &resident), expected, "{block}");
+        }
+        // After the last missing block of the window, the scan begins anew.
+        scans.left(3);
+        assert!(scans.arrived(3, &resident));
+        assert_eq!(scans.active().next().map(|scan| scan.repeated), Some(3));
+    }
+}
