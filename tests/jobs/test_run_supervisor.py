@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 
-from tests.cli import scripted_pager
+from tests.jobs import scripted_pager
 
 MIB = 1 << 20
 
