@@ -133,3 +133,10 @@ def test_full_disk_keeps_file_that_is_overwritten(tmp_path: Path, monkeypatch: p
     with pytest.raises(BadArgument, match="No space left"):
         fetch_into_path(write(b"new"), target)
     assert target.read_bytes() == b"earlier content"
+
+
+def test_successor_of_a_private_file_is_private_while_it_is_written(tmp_path: Path) -> None:
+    (target := tmp_path / "target").touch(0o600)
+    modes = []
+    fetch_into_path(lambda descriptor: modes.append(os.fstat(descriptor).st_mode & 0o777), target)
+    assert modes == [0o600]

@@ -165,7 +165,8 @@ def _reserve(file: BinaryIO, size_bytes: int) -> None:
 
 
 def _replace(fill: Fill, target: Path, before: os.stat_result | None) -> None:
-    with replacing(target, mode=0o666) as file:
+    # An existing file may be private, so its successor is until it has the same mode.
+    with replacing(target, mode=0o666 if before is None else 0o600) as file:
         fill(file.fileno())
         if before is not None:
             # Only root may give a file to another user.
