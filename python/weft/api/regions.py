@@ -359,7 +359,7 @@ def _attachment_info(attachment: Attachment, reported: FaultsBody | None) -> Att
         mode=attachment.mode.value,
         holder=attachment.holder,
         generation=attachment.generation,
-        # Earlier clients refuse a report with a field that they do not know.
+        # `compressed` has a field of its own, and the overview shows the job.
         reported=reported and msgspec.structs.replace(reported, compressed=msgspec.UNSET, job=msgspec.UNSET),
         compressed=(reported and reported.compressed) or None,
     )

@@ -16,7 +16,7 @@ NOT_BACKGROUND = {
     *("Coordinator.failed", "_finish_shipping", "LogAvailability._run", "Agent._drained"),
     *("Event.wait", "AsyncSystemClock.sleep"),
     # A failure of the writer stops the coordinator on purpose
-    "Writer.run",
+    "JournalBackend.run",
 }
 running = set()
 

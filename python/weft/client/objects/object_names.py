@@ -12,7 +12,7 @@ from typing import Final
 
 from weft.api.client.coordinator_api import CoordinatorApi
 from weft.api.client.flow import Flow
-from weft.model.errors import BadArgument, InvalidField, NotFound, ObjectNotFound
+from weft.model.errors import BadArgument, InvalidField, ObjectNotFound
 from weft.model.object import ObjectHash, parse_object_hash
 from weft.model.object_name import parse_object_name
 
@@ -36,8 +36,7 @@ def find_object(coordinator: CoordinatorApi, text: str) -> Flow[ObjectHash]:
         return ObjectHash(found.hash)
     except InvalidField:
         return parse_object_hash(text)
-    except NotFound:
-        # An earlier coordinator has no route for names, and says so in the same way.
+    except ObjectNotFound:
         pass
     if _BEGINNING.fullmatch(text):
         beginning = text.lower()
