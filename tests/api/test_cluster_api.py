@@ -201,7 +201,7 @@ async def test_fault_count_may_come_with_its_period(client: ApiClient) -> None:
 async def test_metrics_are_prometheus_text_on_request(client: ApiClient, accept: str) -> None:
     answer = await client("GET", "/metrics", accept=accept)
     assert answer.headers["content-type"].startswith("text/plain")
-    assert "# TYPE weft_log_position gauge\nweft_log_position 1\n" in answer.text
+    assert "# TYPE weft_log_position gauge\nweft_log_position 1.0\n" in answer.text
 
 
 async def test_metrics_prefer_json_if_accepted(client: ApiClient) -> None:

@@ -81,7 +81,7 @@ def test_root_stores_the_setting_for_the_coordinators_user(secret: bytes, tmp_pa
     (directory := tmp_path / "data").mkdir()
     os.chown(directory, 65534, -1)
     (other := tmp_path / "other").write_text("kept")
-    (directory / f"encryption.{os.getpid()}").symlink_to(other)
+    (directory / "encryption").symlink_to(other)
     config.store_encryption(directory, secret, is_on=True)
     assert [path.lstat().st_uid for path in directory.iterdir()] == [65534]
     assert (other.read_text(), other.stat().st_uid) == ("kept", 0)
