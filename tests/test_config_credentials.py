@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import socket
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,20 @@ def test_token_is_required_on_loopback_once_it_is_set(tmp_path: Path, variable: 
 def test_token_file_gives_exactly_its_tokens(tmp_path: Path, text: str) -> None:
     (path := tmp_path / "tokens").write_text(text)
     assert config.read_token_file(path) == ("a", "b")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can listen as another user")
+def test_secret_from_another_users_socket_is_refused(tmp_path):
+    name = f"weft-test-squatter-{os.getpid()}"
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"\0{name}")
+        os.seteuid(65_534)
+        try:
+            listener.listen()
+        finally:
+            os.seteuid(0)
+        with pytest.raises(Misconfigured, match="belongs to another user"):
+            config.find_secret({"WEFT_DATA_DIR": str(tmp_path), "WEFT_SECRET_SOCKET": name})
 
 
 def test_secret_of_a_job_comes_from_its_socket_unless_another_is_given(tmp_path):

@@ -53,6 +53,9 @@ def fetch_secret(name: str) -> bytes:
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(_TIMEOUT_S)
         connection.connect(f"\0{name}")
+        # Any user can see the name, and take it on a machine where it is still free.
+        if peer_of(connection).user not in (0, os.geteuid()):
+            raise PermissionError(errno.EACCES, "the socket belongs to another user")
         with connection.makefile("rb") as stream:
             secret = stream.read(_SECRET_BYTES_MAX)
     if not secret:

@@ -3,13 +3,14 @@
 
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_sys::secret_files;
+use weft_sys::{local_peer, secret_files};
 use weft_transport::{Compression, Encryption, Identity, Keyring, Tls, TlsPart};
 
 const INVISIBLE: &[char] = &['\u{feff}', '\u{200b}', '\u{200e}', '\u{200f}', '\u{2060}'];
@@ -77,6 +78,11 @@ pub fn secret() -> Result<Vec<u8>, String> {
 /// Asks the server of `weft/runtime/secret_socket.py`.
 fn secret_of_job(socket_name: &str) -> io::Result<String> {
     let connection = UnixStream::connect_addr(&SocketAddr::from_abstract_name(socket_name)?)?;
+    // Any user can see the name, and take it on a machine where it is still free.
+    let server = local_peer::Connection::from(OwnedFd::from(connection.try_clone()?)).credentials()?.user;
+    if server != 0 && server != local_peer::user() {
+        return Err(io::Error::other("the socket belongs to another user"));
+    }
     connection.set_read_timeout(Some(Duration::from_secs(30)))?;
     let secret = io::read_to_string(connection.take(4096))?;
     if secret.is_empty() { Err(io::Error::other("it serves another user")) } else { Ok(secret) }
