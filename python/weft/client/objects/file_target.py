@@ -2,7 +2,7 @@
 
 A regular file appears complete or not at all, with its old mode and owner or those of a new file. Other targets keep
 their kind: a link is followed, and a device, a pipe or an open file is written to. A file with several names, or in a
-folder that cannot be written, is overwritten in place once the content is here and the disk has space for it.
+folder that cannot be written, is overwritten in place once the content is local and the disk has space for it.
 
 What if the path is /dev/stdout? It names an open file of this process, perhaps one to which a script appends. That
 file is written to at its position, because opening it again would truncate it.

@@ -96,7 +96,7 @@ impl Pager {
         self.flush_until(deadline, None)
     }
 
-    /// As [`Pager::flush`], but it goes on for as long as a part arrives within `timeout`, however slow the link is.
+    /// As [`Pager::flush`], but it continues for as long as a part arrives within `timeout`, however slow the link is.
     ///
     /// # Errors
     /// As [`Pager::flush`].

@@ -140,7 +140,7 @@ impl Budget {
         self.freed.notify_all();
     }
 
-    /// Takes capacity whether there is any or not: for pages that are here already, and for threads that eviction itself
+    /// Takes capacity whether there is any or not: for pages that are already resident, and for threads that eviction itself
     /// waits for.
     pub fn take_always(&self, pages: u64) {
         self.used.fetch_add(pages, Ordering::AcqRel);

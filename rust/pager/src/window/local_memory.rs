@@ -1,4 +1,4 @@
-//! The local memory of a window: its capacity, which pages leave first, and what is known of those that are here.
+//! The local memory of a window: its capacity, which pages are evicted first, and what is known of the resident ones.
 
 use std::io;
 use std::path::Path;

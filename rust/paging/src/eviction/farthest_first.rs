@@ -23,7 +23,7 @@ use super::block_set::BlockSet;
 use super::refaults::Refaults;
 use super::scan_detection::{Scan, Scans};
 
-/// A block is far ahead of a scan if at least this part of the blocks that are here would fit between. Nearer ones will
+/// A block is far ahead of a scan if at least this part of the resident blocks would fit between. Nearer ones will
 /// be needed soon.
 const FAR_PART: usize = 4;
 /// This part of the blocks that are here stays behind a long scan, for a program that looks back.
