@@ -87,12 +87,19 @@ def test_empty_tensor_with_a_huge_axis_has_no_blocks(tmp_path: Path) -> None:
     load_without_pool(Location(str(tmp_path / "a")))
 
 
+@pytest.mark.parametrize("compression", [zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA, zipfile.ZIP_ZSTANDARD])
+def test_compression_that_numpy_does_not_write_is_refused(tmp_path: Path, compression: int) -> None:
+    (tmp_path / "a.npz").write_bytes(npz_with(compression))
+    with pytest.raises(BadArgument, match=r"compression other than deflate.*; extract it"):
+        load_without_pool(Location(str(tmp_path / "a.npz")))
+
+
 @pytest.mark.parametrize("compression", COMPRESSIONS)
 def test_damaged_compressed_member_is_refused(tmp_path: Path, compression: int) -> None:
     content, path = bytearray(npz_with(compression)), tmp_path / "a.npz"
     path.write_bytes(content)
     load_without_pool(Location(str(path)))
-    start = content.index(b"a.npy") + len(b"a.npy") + (9 if compression == zipfile.ZIP_LZMA else 0)
+    start = content.index(b"a.npy") + len(b"a.npy")
     content[start : start + 8] = b"\xff" * 8
     path.write_bytes(content)
     with pytest.raises(BadArgument, match=r"a\.npz cannot be loaded: it is damaged .*; copy it again"):

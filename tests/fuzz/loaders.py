@@ -60,7 +60,7 @@ _OUTLINE = [
         ["ndarray", "'<f4'", [2], [64, 8]],
     ],
 ]
-COMPRESSIONS = (zipfile.ZIP_DEFLATED, zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA, zipfile.ZIP_ZSTANDARD)
+COMPRESSIONS = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
 
 
 def parsers() -> list[Parser]:

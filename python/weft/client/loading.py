@@ -1,13 +1,12 @@
 """Loads a file or a folder into the pool. See `Cluster.load`."""
 
 import re
-import sys
 import zipfile
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from weft.client.arrays.staging import Replaces, check_name, store_array
 from weft.client.connection.session import Session
@@ -24,9 +23,6 @@ from weft.model.url_redaction import redact, redacted_errors
 
 if TYPE_CHECKING:
     from weft.client.formats.tables import TableSource
-
-_BAD_BZIP2: Final = "Invalid data stream"
-"""`bz2` raises a plain OSError."""
 
 
 def default_name(source: Location) -> str:
@@ -89,25 +85,12 @@ def _causes_named(source: Location) -> Iterator[None]:
         raise
     except ModuleNotFoundError as error:
         raise BadArgument(f"{source} cannot be loaded without {error.name}; install it") from None
-    except _damage_errors() as error:
-        raise _damaged(source, error) from error
+    except (zipfile.BadZipFile, zlib.error) as error:
+        raise BadArgument(f"{source} cannot be loaded: it is damaged ({redact(error)}); copy it again") from error
     except (OSError, ValueError, TypeError, EOFError, NotImplementedError) as error:
-        if str(error) == _BAD_BZIP2:
-            raise _damaged(source, error) from error
         # pyarrow reports damaged files as plain OSErrors without a number.
         if isinstance(error, OSError) and (
             error.errno is not None or isinstance(error, FileNotFoundError | PermissionError)
         ):
             raise
         raise BadArgument(f"{source} cannot be loaded: {redact(error)}") from error
-
-
-def _damaged(source: Location, error: Exception) -> BadArgument:
-    return BadArgument(f"{source} cannot be loaded: it is damaged ({redact(error)}); copy it again")
-
-
-def _damage_errors() -> tuple[type[Exception], ...]:
-    """What `zipfile` and its decompressors raise. Python may be built without some of them."""
-    optional = (("lzma", "LZMAError"), ("compression.zstd", "ZstdError"))
-    present = [getattr(sys.modules[module], name) for module, name in optional if module in sys.modules]
-    return (zipfile.BadZipFile, zlib.error, *present)

@@ -33,6 +33,8 @@ _LENGTH_BYTES: Final = {(1, 0): 2, (2, 0): 4, (3, 0): 4}
 HEADER_BYTES_MAX: Final = 1 << 16
 _ENCRYPTED: Final = 1
 """A flag of a member of a ZIP archive."""
+_COMPRESSIONS: Final = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
+"""Those that NumPy writes. An LZMA stream can demand 4 GiB, and early Pythons 3.14 do not bound a read of any other."""
 
 Opener = Callable[[], AbstractContextManager[Any]]
 
@@ -55,14 +57,15 @@ def read_npz(file: BinaryIO) -> dict[str, BlockSource]:
             raise ValueError("it is a PyTorch checkpoint, which is a pickle; pass the result of torch.load to share()")
         if not name.endswith(".npy"):
             raise ValueError(f"the ZIP archive holds {name!r}, which is not a .npy file")
-    try:
-        return {
-            member.filename.removesuffix(".npy"): _source(partial(archive.open, member), member.file_size, seeks=False)
-            for member in archive.infolist()
-        }
-    except MemoryError:
-        # An LZMA stream names the size of its dictionary, up to 4 GiB.
-        raise ValueError("there is not enough memory to decompress it; copy it again, or extract it") from None
+    if any(member.compress_type not in _COMPRESSIONS for member in archive.infolist()):
+        raise ValueError(
+            "the ZIP archive has a compression other than deflate, such as bzip2 or LZMA, which may take any amount "
+            "of memory; extract it and load its .npy files, or write it with numpy.savez_compressed"
+        )
+    return {
+        member.filename.removesuffix(".npy"): _source(partial(archive.open, member), member.file_size, seeks=False)
+        for member in archive.infolist()
+    }
 
 
 def read_header(file: BinaryIO) -> tuple[Shape, bool, np.dtype[Any]]:
