@@ -13,6 +13,9 @@ from weft.runtime.interfaces import Answer
 _RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
 """This machine lacks resources for a connection, so no byte of the request was sent."""
 
+UNCOMPRESSED: Final = MappingProxyType({"accept-encoding": "identity"})
+"""The header of every request; see `refuse_compressed`."""
+
 
 class _RefusedResponse(httpx.ReadError):
     """A response that is not read to its end. The message says what it has."""
@@ -23,19 +26,24 @@ def headers_of(response: httpx.Response) -> Mapping[str, str]:
     return MappingProxyType({name.lower(): value for name, value in response.headers.items()})
 
 
+def refuse_compressed(response: httpx.Response) -> None:
+    """Raise an error of httpx if the body is compressed. Call it before reading: httpx decompresses to any size."""
+    if response.headers.get("content-encoding", "identity").lower() not in ("identity", ""):
+        raise _RefusedResponse("a compressed body, which was not requested; turn off compression in its proxy")
+
+
 async def send_bounded(client: httpx.AsyncClient, call: dict[str, Any], timeout_s: float, bytes_max: int) -> Answer:
     """Send a request with httpx's arguments `call`, and limit the duration and the size of the whole response.
 
-    httpx's own timeout applies to each read, and it decompresses a body to any size.
+    httpx's own timeout applies to each read.
     """
     # Most programs have no event loop, and start sooner without asyncio.
     import asyncio
 
-    body, headers = bytearray(), call["headers"] | {"accept-encoding": "identity"}
+    body, headers = bytearray(), call["headers"] | UNCOMPRESSED
     try:
         async with asyncio.timeout(timeout_s), client.stream(**call | {"headers": headers}) as response:
-            if response.headers.get("content-encoding", "identity").lower() not in ("identity", ""):
-                raise _RefusedResponse("a compressed body, which was not requested")
+            refuse_compressed(response)
             async for part in response.aiter_bytes():
                 body += part
                 if len(body) > bytes_max:

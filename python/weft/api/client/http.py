@@ -22,7 +22,7 @@ from weft.model.errors import BadToken, Disconnected, Failed, Unreachable, WeftE
 from weft.model.keyring import Keyring
 from weft.model.remedy import MTU_REMEDY
 from weft.model.url_redaction import redact
-from weft.runtime.http_transport import headers_of, send_bounded, transport_failure
+from weft.runtime.http_transport import UNCOMPRESSED, headers_of, refuse_compressed, send_bounded, transport_failure
 from weft.runtime.https import causes_of, common_authorities
 from weft.runtime.httpx_import import httpx
 
@@ -156,7 +156,10 @@ class SyncHttpxHttp:
 
     def _new_client(self, security: _Security) -> httpx.Client:
         return httpx.Client(
-            base_url=_split_login(self._url)[0], transport=self._transport, **_settings(security, self._encryption)
+            base_url=_split_login(self._url)[0],
+            transport=self._transport,
+            event_hooks={"response": [refuse_compressed]},
+            **_settings(security, self._encryption),
         )
 
 
@@ -244,7 +247,7 @@ class AsyncHttpxHttp:
 
         pools = self._pools.setdefault(asyncio.get_running_loop(), {})
         if security not in pools:
-            settings = _settings(security, self._encryption)
+            settings = _settings(security, self._encryption) | {"event_hooks": {"response": [_refuse_compressed]}}
             connect = partial(
                 httpx.AsyncClient, base_url=_split_login(self._url)[0], transport=self._transport, **settings
             )
@@ -256,6 +259,10 @@ class _Attempt:
     """Whether the answer to a streamed request has begun."""
 
     is_answered = False
+
+
+async def _refuse_compressed(response: httpx.Response) -> None:
+    refuse_compressed(response)
 
 
 def _disconnect(answer: httpx.Response) -> None:
@@ -350,6 +357,7 @@ def _settings(security: _Security, encryption: CoordinatorEncryption) -> dict[st
         "cluster": partial(encryption.context, security.trusted),
     }
     return {
+        "headers": UNCOMPRESSED,
         "verify": contexts[security.kind](),
         "limits": httpx.Limits(max_connections=_CONNECTIONS_MAX, max_keepalive_connections=_CONNECTIONS_MAX),
         # A web proxy must not come between machines of a cluster.

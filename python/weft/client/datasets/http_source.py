@@ -173,7 +173,7 @@ class _HttpFile:
     def _fetch(self, offset: int, into: memoryview) -> int:
         async def receive(response: Any) -> tuple[Any, Any]:
             is_range = response.status in (206, 416) or "Content-Range" in response.headers
-            return response, await (response.read() if is_range else self._download(response))
+            return response, await (_read_beyond(response, len(into)) if is_range else self._download(response))
 
         response, body = self._source.request(
             "GET", self._url, receive, Range=f"bytes={offset}-{offset + len(into) - 1}"
@@ -230,6 +230,14 @@ def unmasked_http_failures() -> Iterator[None]:
         if isinstance(cause, TimeoutError) or type(cause).__module__.startswith("aiohttp"):
             raise _request_error(cause, str(error)) from None
         raise
+
+
+async def _read_beyond(response: Any, expected_bytes: int) -> bytes:
+    """The body, or its beginning if it is longer than expected. A compressed one may expand to any size."""
+    try:
+        return bytes(await response.content.readexactly(expected_bytes + 1))
+    except asyncio.IncompleteReadError as ended:
+        return ended.partial
 
 
 def _request_error(cause: BaseException | None, url: str) -> OSError:

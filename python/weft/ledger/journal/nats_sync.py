@@ -4,6 +4,7 @@ Only a server's monitoring address shows that setting.
 """
 
 import asyncio
+import json
 
 import httpx
 
@@ -11,7 +12,9 @@ from weft.model.constants import CONNECT_MS_MAX
 from weft.model.errors import JournalFailed, Misconfigured
 from weft.model.journal_address import JournalPlace
 from weft.model.url_redaction import redact
+from weft.runtime.http_transport import send_bounded
 
+_SETTINGS_BYTES_MAX = 16 << 20
 _NOT_SETTINGS = (ValueError, KeyError, TypeError, AttributeError, RecursionError)
 
 
@@ -30,7 +33,8 @@ async def check_sync(place: JournalPlace) -> None:
 
 async def _check_server(http: httpx.AsyncClient, monitor: str, place: JournalPlace) -> None:
     try:
-        shown = (await http.get(f"{monitor}/varz")).json()
+        call = {"method": "GET", "url": f"{monitor}/varz", "headers": {}}
+        shown = json.loads((await send_bounded(http, call, CONNECT_MS_MAX / 1_000, _SETTINGS_BYTES_MAX)).body)
         always = shown["jetstream"]["config"].get("sync_always", False)
     except (httpx.HTTPError, httpx.InvalidURL, *_NOT_SETTINGS) as error:
         reason = str(error) or type(error).__name__
