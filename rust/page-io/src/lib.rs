@@ -16,7 +16,6 @@ mod options;
 pub mod page_source;
 mod reactor;
 mod refusing_lenders;
-pub mod size_classes;
 mod threads;
 
 pub use blocking_reader::BlockingReader;

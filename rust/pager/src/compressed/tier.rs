@@ -14,7 +14,7 @@ use crate::compressed::records::{Entry, Record, Records};
 use crate::compressed::refaults::Refaults;
 use crate::residency::budget::Budget;
 use weft_page_io::codec::CopyBuffer;
-use weft_page_io::size_classes::SizeClasses;
+use weft_page_store::size_classes::SizeClasses;
 use weft_paging::page_bits::{bits_of, first_of};
 
 /// What the tables take for each compressed page, roughly.

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use rangemap::RangeSet;
+
+use weft_paging::slots::{SlotId, Slots};
 
 use crate::density::Density;
 use crate::history::History;
 use crate::hot_set::Returns;
 use crate::pages::Pages;
 use crate::sharing::Sharing;
-use crate::slots::{SlotId, Slots};
 use crate::victims::Victims;
 
 /// The state of 64 pages, as bits.
@@ -34,7 +35,7 @@ pub struct Block {
     pub(crate) was_sparse: bool,
     pub(crate) returns: Returns,
     /// Shared between relatives until one changes it. The array holds the references, whoever shares it.
-    slots: Option<Rc<[Option<SlotId>; 64]>>,
+    slots: Option<Arc<[Option<SlotId>; 64]>>,
 }
 
 impl Block {
@@ -63,11 +64,11 @@ impl Block {
         if self.slot(index) == slot {
             return slot.into_iter().for_each(|same| slots.release(same));
         }
-        let array = self.slots.get_or_insert_with(|| Rc::new([None; 64]));
-        if Rc::strong_count(array) > 1 {
+        let array = self.slots.get_or_insert_with(|| Arc::new([None; 64]));
+        if Arc::strong_count(array) > 1 {
             array.iter().flatten().for_each(|id| _ = slots.acquire(*id));
         }
-        std::mem::replace(&mut Rc::make_mut(array)[index], slot).into_iter().for_each(|old| slots.release(old));
+        std::mem::replace(&mut Arc::make_mut(array)[index], slot).into_iter().for_each(|old| slots.release(old));
         self.stored = self.stored & !(1 << index) | u64::from(slot.is_some()) << index;
     }
 
@@ -78,7 +79,7 @@ impl Block {
         self.stored = 0;
         self.slots
             .take()
-            .filter(|array| Rc::strong_count(array) == 1)
+            .filter(|array| Arc::strong_count(array) == 1)
             .into_iter()
             .for_each(|array| slots.abandon(array));
     }

@@ -1,6 +1,6 @@
 //! The state and the decisions of a job's pager, without I/O, threads or a clock.
 //!
-//! A [`Job`] owns the budget, one [`AddressSpace`] for each process, and the [`Slots`] that hold evicted content. Each
+//! A [`Job`] owns the budget, one [`AddressSpace`] for each process, and the [slots](weft_paging::slots) that hold evicted content. Each
 //! page of an address space is in one of these states:
 //!
 //! ```text
@@ -24,9 +24,7 @@ mod job;
 mod pages;
 mod readahead;
 mod removal;
-mod sectors;
 mod sharing;
-mod slots;
 mod victims;
 
 pub use address_space::{AddressSpace, Block};
@@ -35,5 +33,3 @@ pub use job::{Job, Load, SpaceId};
 pub use pages::Pages;
 pub use readahead::{Plan, ZEROED_PAGES_MAX};
 pub use removal::{Event, Removal, batch_of};
-pub use sectors::{Sector, Sectors};
-pub use slots::{Location, SlotId, Slots};

@@ -3,10 +3,10 @@
 use std::num::NonZeroU64;
 
 use weft_paging::eviction::EvictionPolicy;
+use weft_paging::slots::SlotId;
 
 use super::{Job, SpaceId};
 use crate::pages::Pages;
-use crate::slots::SlotId;
 
 /// Relatives rarely hold more versions of a block.
 const VERSIONS_MAX: usize = 8;

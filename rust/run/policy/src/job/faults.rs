@@ -1,10 +1,11 @@
 //! Admits faults, and keeps reads in flight from installing stale content.
 
+use weft_paging::slots::SlotId;
+
 use super::{Job, SpaceId};
 use crate::hot_set::Pressure;
 use crate::pages::Pages;
 use crate::readahead::Plan;
-use crate::slots::SlotId;
 
 /// Evicted pages on their way back. It holds references, so an equal slot means equal content until [`Job::end_load`].
 #[derive(Debug)]

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 pub use faults::Load;
 
+use weft_paging::slots::Slots;
+
 use crate::address_space::{AddressSpace, Block};
 use crate::budget::{Budget, Phase};
 use crate::sharing::Sharing;
-use crate::slots::Slots;
 
 /// Names an address space. It is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use weft_run_policy::{Job, Location, Pages, Plan, Sector, SlotId, SpaceId};
+use weft_paging::sectors::Sector;
+use weft_paging::slots::{Location, SlotId};
+use weft_run_policy::{Job, Pages, Plan, SpaceId};
 
 #[derive(Default)]
 pub struct Counts {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use weft_paging::page_bits::bridged;
-use weft_run_policy::{Event, Job, Load, Location, Pages, Plan, Removal, Sector, Sectors, SpaceId, batch_of};
+use weft_paging::sectors::{Sector, Sectors};
+use weft_paging::slots::Location;
+use weft_run_policy::{Event, Job, Load, Pages, Plan, Removal, SpaceId, batch_of};
 
 #[derive(Clone, Default)]
 pub struct Memory {

@@ -18,7 +18,7 @@ impl Pager {
         if !self.job.is_short() {
             return;
         }
-        self.storage.regions.grow(&mut self.supervisor);
+        self.storage.grow(&mut self.supervisor);
         let responsive = || self.processes.iter().filter(|(id, _)| !self.job.space(**id).is_unresponsive);
         if self.storage.is_congested() || responsive().filter(|(_, it)| !it.is_idle()).count() >= self.evictors_max {
             return;

@@ -12,7 +12,7 @@ use weft_sys::uffd::{Halt, Why};
 use super::Pager;
 use super::installing::{Install, Origin};
 use crate::procfs::Procfs;
-use crate::storage::reader::Purpose;
+use crate::storage::reads::Purpose;
 use crate::supervisor::Counts;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +125,7 @@ impl Pager {
         self.process(id).overdraft = self.processes[&id].overdraft.saturating_sub(1);
         self.waiting.served(fault.thread, &plan);
         if self.job.space(id).is_thrashing() {
-            self.storage.note_thrashing(fault.since);
+            self.storage.policy.note_thrashing(fault.since);
         }
         match plan {
             Plan::Zero(pages) => self.fill(id, page, pages),

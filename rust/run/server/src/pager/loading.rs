@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use weft_page_io::{FetchError, Reactor};
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::runs_of;
-use weft_run_policy::{Block, Event, Location, Pages, SpaceId};
+use weft_paging::slots::Location;
+use weft_run_policy::{Block, Event, Pages, SpaceId};
 use weft_run_protocol::{BLOCK_BYTES, Order};
 use weft_sys::clock;
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
@@ -18,8 +19,7 @@ use super::Pager;
 use super::installing::{Install, Origin};
 use crate::process::Task;
 use crate::storage::Storage;
-use crate::storage::reader::{Purpose, Read};
-use crate::storage::reads::Reads;
+use crate::storage::reads::{Purpose, Read, Reads, Request, content_of};
 use crate::supervisor::Said;
 
 /// Pages that cannot be installed for this long are read again later. A stopped process must not keep the buffers.
@@ -83,8 +83,8 @@ impl Pager {
             let Some(buffer) = self.loads.reads.allocate(pages.count(), purpose) else { return false };
             let limits = self.options.limits();
             let deadline = clock::now() + if purpose == Purpose::Demand { limits.fault_max() } else { limits.deadline };
-            let load = self.job.begin_load(id, pages);
-            self.loads.reads.start(load, buffer, purpose, deadline, &mut self.storage, &self.job.slots);
+            let request = Request { load: self.job.begin_load(id, pages), purpose, deadline };
+            self.loads.reads.start(request, buffer, &mut self.storage, &self.job.slots);
         }
         true
     }
@@ -124,7 +124,7 @@ impl Pager {
                 self.loads.arrived.push((read, since));
                 continue;
             }
-            let is_waited_for = read.purpose == Purpose::Repack || !self.faults.is_empty();
+            let is_waited_for = read.context.purpose == Purpose::Repack || !self.faults.is_empty();
             self.job.end_load(self.loads.reads.finish(read));
             if is_waited_for || self.processes.values().any(|process| process.task.is_some()) {
                 self.reactor.wake_at(self.reactor.now());
@@ -134,29 +134,30 @@ impl Pager {
 
     /// What can be installed now of a read that has ended.
     fn installs_of<'a>(&self, read: &'a Read) -> impl Iterator<Item = Install> + use<'a> {
-        let (space, pages) = (read.load.space, self.job.installable(&read.load).and(!read.failed));
-        let is_due = pages.bits != 0 && read.purpose != Purpose::Repack && self.processes[&space].accepts(pages.block);
+        let (space, pages) = (read.context.load.space, self.job.installable(&read.context.load).and(!read.failed));
+        let is_due =
+            pages.bits != 0 && read.context.purpose != Purpose::Repack && self.processes[&space].accepts(pages.block);
         runs_of(if is_due { pages.bits } else { 0 }).map(move |(index, count)| {
-            let (first, content) = (pages.page(index as usize), read.content(index, count));
+            let (first, content) = (pages.page(index as usize), content_of(read, index, count));
             Install { space, first, content, origin: Origin::Remote }
         })
     }
 
     /// Returns `false` if it must be tried again.
     fn deliver(&mut self, read: &Read) -> bool {
-        let (id, pages) = (read.load.space, self.job.installable(&read.load));
-        if read.purpose == Purpose::Repack || pages.bits == 0 {
+        let (id, pages) = (read.context.load.space, self.job.installable(&read.context.load));
+        if read.context.purpose == Purpose::Repack || pages.bits == 0 {
             // SAFETY: the read has ended, so nothing writes to its buffer.
-            let content = |index| (index, unsafe { read.content(index as u32, 1).bytes() });
+            let content = |index| (index, unsafe { content_of(read, index as u32, 1).bytes() });
             self.compressors[0].compress(pages.and(!read.failed).indices().map(content), self.storage.admission());
             for (index, bytes) in self.compressors[0].admitted() {
-                self.storage.repack(read.load.slot(index), bytes, &mut self.job.slots);
+                self.storage.repack(read.context.load.slot(index), bytes, &mut self.job.slots);
             }
             return true;
         }
         self.processes[&id].accepts(pages.block)
             && self.installs_of(read).all(|install| self.restore(install))
-            && (read.purpose != Purpose::Demand
+            && (read.context.purpose != Purpose::Demand
                 || read.error.as_ref().is_none_or(|error| self.lose(id, pages.and(read.failed), error)))
     }
 

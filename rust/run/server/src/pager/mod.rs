@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use rustix::net::{SocketAddrUnix, getsockname};
 use weft_page_io::{Dialing, IoOptions, Reactor};
 use weft_page_removal::EvictionMethod;
+use weft_page_store::BlockCompressor;
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Job, SpaceId, ZEROED_PAGES_MAX};
 use weft_run_protocol::{Method, ROUND_BLOCKS, Token};
@@ -32,7 +33,6 @@ use weft_sys::{clock, cpu, reclaim};
 
 use crate::process::Process;
 use crate::storage::Storage;
-use crate::storage::encoding::BlockCompressor;
 use crate::storage::reads::Reads;
 use crate::supervisor::{Heard, Supervisor};
 use crate::watchdog::Watchdog;
@@ -104,7 +104,7 @@ pub fn serve(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> i
             match pager.supervisor.hear()? {
                 Some(Heard::Local { size_bytes }) => pager.job.budget.limit = size_bytes / PAGE_BYTES,
                 Some(Heard::Watchdog(socket)) => pager.watchdog = Some(Watchdog::new(socket)),
-                Some(heard) => pager.storage.regions.heed(heard)?,
+                Some(heard) => pager.storage.heed(heard)?,
                 None => break,
             }
         }

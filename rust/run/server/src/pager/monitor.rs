@@ -122,10 +122,10 @@ impl Pager {
         }
         self.monitor.reports += 1;
         if self.monitor.reports.is_multiple_of(REPORTS_PER_RELEASE) {
-            self.storage.regions.shrink(&mut self.supervisor);
+            self.storage.shrink(&mut self.supervisor);
         }
         if self.monitor.reports.is_multiple_of(REPORTS_PER_STATE) {
-            self.storage.regions.report(&mut self.supervisor);
+            self.storage.report(&mut self.supervisor);
         }
         if let Some(age) = outage::age() {
             self.supervisor.say(&Said::Outage { age_ms: age.as_millis() as u64 });
@@ -155,7 +155,7 @@ impl Pager {
         let stranded = self.job.budget.storage + self.job.unevictable();
         self.supervisor.say(&Said::Use(Use {
             is_paging,
-            is_thrashing: self.storage.is_thrashing(),
+            is_thrashing: self.storage.policy.is_thrashing(),
             budget_bytes: self.job.budget.limit * PAGE_BYTES,
             here_bytes: self.job.charged() * PAGE_BYTES,
             stranded_bytes: if self.storage.is_full() { stranded * PAGE_BYTES } else { 0 },

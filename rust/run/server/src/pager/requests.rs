@@ -12,7 +12,7 @@ use weft_sys::memory::PAGE_BYTES as PAGE;
 use super::Pager;
 use crate::process::{Process, Step, Task};
 use crate::procfs::Procfs;
-use crate::storage::reader::Purpose;
+use crate::storage::reads::Purpose;
 
 /// How long an event that should come is waited for, although the kernel shows none. Before Linux 5.15, it may not.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -128,7 +128,7 @@ impl Pager {
             let process = self.processes.get_mut(&id).expect("it has not exited");
             match &process.task {
                 Some(Task::EvictAll(left)) if !left.is_empty() && process.can_evict() => {
-                    self.storage.regions.grow(&mut self.supervisor);
+                    self.storage.grow(&mut self.supervisor);
                     // The kernel moves no page until the requesting thread has resumed, and reclaims none in another CPU's list.
                     if process.has_pending_event() {
                         process.must_retry = true;

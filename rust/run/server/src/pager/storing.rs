@@ -1,14 +1,15 @@
 //! Gives slots to the pages that an agent has removed. The shards compute checksums and compress.
 
+use weft_page_store::{BlockCompressor, Hasher};
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::runs_of;
-use weft_run_policy::{Pages, SlotId, SpaceId};
+use weft_paging::slots::SlotId;
+use weft_run_policy::{Pages, SpaceId};
 use weft_run_protocol::Outcome;
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::uffd::Uffd;
 
 use super::Pager;
-use crate::storage::encoding::{BlockCompressor, Hasher};
 
 /// One victim, in the mailbox.
 struct Removed<'a> {
@@ -65,7 +66,8 @@ impl Pager {
                 compressor,
             });
         }
-        let (hasher, admission, wants_clean) = (storage.hasher, storage.admission(), storage.is_thrashing());
+        // Under thrashing, pages enter the tier even if lenders have their content.
+        let (hasher, admission, wants_clean) = (storage.hasher, storage.admission(), storage.policy.is_thrashing());
         shards.for_each(&mut blocks, |block| block.hash(hasher));
         blocks.iter_mut().for_each(|block| block.slots = job.find_copies(id, block.filled, &block.checksums));
         shards.for_each(&mut blocks, |block| {

@@ -1,4 +1,4 @@
-//! Allocates the job's remote memory, which consists of temporary regions, in sectors of one page.
+//! Allocates a pager's remote memory, which consists of temporary regions, in sectors of one page.
 //!
 //! Sectors come from the emptiest chunk, so that neighbouring pages return in one read. Among equals, the oldest region comes
 //! first, so that newer ones drain and can be released.
@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_paging::PAGE_BYTES;
-use weft_paging::temporary_regions::next_region_pages;
+use crate::PAGE_BYTES;
+use crate::temporary_regions::next_region_pages;
 
 const CHUNK_SECTORS: u32 = 64;
 

@@ -6,9 +6,8 @@
 
 use std::io;
 
+use weft_page_io::codec::COMPRESSED_BYTES_MAX;
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
-
-use crate::codec::COMPRESSED_BYTES_MAX;
 
 /// Slots are multiples of this. Half of it is lost for each page, and half a frame for each class.
 const STEP_BYTES: usize = 32;

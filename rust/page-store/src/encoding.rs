@@ -4,9 +4,10 @@ use std::io;
 use std::ops::Range;
 
 use twox_hash::XxHash3_64;
-use weft_page_io::codec::Compressor;
-use weft_page_io::codec::decompress;
+use weft_page_io::codec::{Compressor, decompress};
 use weft_sys::memory::PAGE_BYTES as PAGE;
+
+use crate::tier_policy::Admission;
 
 /// Where LZ4 does not pay, it is tried on one page in so many. The period is prime, so that it follows no column.
 const SAMPLE_PAGES: u32 = 31;
@@ -16,27 +17,18 @@ const SAMPLE_PAGES: u32 = 31;
 pub struct Hasher(u64);
 
 impl Hasher {
+    /// One with a new seed.
+    ///
+    /// # Errors
+    /// The kernel has no random numbers.
     pub fn new() -> io::Result<Self> {
         weft_sys::random::number().map(Self)
     }
 
+    /// The checksum of an uncompressed page.
     pub fn checksum(self, page: &[u8]) -> u64 {
         XxHash3_64::oneshot_with_seed(self.0, page)
     }
-}
-
-/// Which pages are compressed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
-    None,
-    /// Those that can be bit-packed, and those that LZ4 shrinks to `bytes_max`. After `misses_max` pages in a row that it does not,
-    /// it is tried only on samples.
-    Sampled {
-        bytes_max: usize,
-        misses_max: u32,
-    },
-    /// All that shrink.
-    All,
 }
 
 /// Compresses one block at a time.
@@ -50,37 +42,43 @@ pub struct BlockCompressor {
 }
 
 impl BlockCompressor {
-    /// Takes pages with their indices.
+    /// Begins a block, and adds these pages with their indices.
     pub fn compress<'a>(&mut self, pages: impl Iterator<Item = (usize, &'a [u8])>, admission: Admission) {
+        self.clear();
+        pages.for_each(|(index, page)| self.add(index, page, admission));
+    }
+
+    /// Begins a block.
+    pub fn clear(&mut self) {
         self.bytes.clear();
         self.pages.clear();
-        for (index, page) in pages {
-            let misses = self.misses;
-            self.misses = misses.wrapping_add(1);
-            let compressed = match admission {
-                Admission::None => None,
-                Admission::All => self.compressor.compress(page),
-                Admission::Sampled { misses_max, .. }
-                    if misses >= misses_max && !misses.is_multiple_of(SAMPLE_PAGES) =>
-                {
-                    self.compressor.pack(page)
-                }
-                Admission::Sampled { bytes_max, .. } => match self.compressor.compress(page) {
-                    Some(bytes) if bytes.len() <= bytes_max => {
-                        self.misses = 0;
-                        Some(bytes)
-                    }
-                    _ => self.compressor.pack(page),
-                },
-            };
-            if let Some(bytes) = compressed {
-                self.pages.push((index, self.bytes.len()..self.bytes.len() + bytes.len()));
-                self.bytes.extend_from_slice(bytes);
+    }
+
+    /// Adds a page of the block, if it is admitted.
+    pub fn add(&mut self, index: usize, page: &[u8], admission: Admission) {
+        let misses = self.misses;
+        self.misses = misses.wrapping_add(1);
+        let compressed = match admission {
+            Admission::None => None,
+            Admission::All => self.compressor.compress(page),
+            Admission::Sampled { misses_max, .. } if misses >= misses_max && !misses.is_multiple_of(SAMPLE_PAGES) => {
+                self.compressor.pack(page)
             }
+            Admission::Sampled { bytes_max, .. } => match self.compressor.compress(page) {
+                Some(bytes) if bytes.len() <= bytes_max => {
+                    self.misses = 0;
+                    Some(bytes)
+                }
+                _ => self.compressor.pack(page),
+            },
+        };
+        if let Some(bytes) = compressed {
+            self.pages.push((index, self.bytes.len()..self.bytes.len() + bytes.len()));
+            self.bytes.extend_from_slice(bytes);
         }
     }
 
-    /// Those of them that were admitted.
+    /// The pages that were admitted, compressed.
     pub fn admitted(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.pages.iter().map(|(index, bytes)| (*index, &self.bytes[bytes.clone()]))
     }

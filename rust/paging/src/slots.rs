@@ -1,7 +1,7 @@
 //! The contents of evicted pages, by reference. A slot's content never changes, but its location does.
 
 use std::num::NonZeroU32;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::sectors::Sector;
 
@@ -31,12 +31,12 @@ struct Slot {
     checksum: u64,
 }
 
-/// All slots of a job. Each takes 24 bytes.
+/// All slots of a pager. Each takes 24 bytes.
 #[derive(Debug, Default)]
 pub struct Slots {
     slots: Vec<Slot>,
     /// The references of blocks that were dropped as a whole.
-    abandoned: Vec<Rc<[Option<SlotId>; 64]>>,
+    abandoned: Vec<Arc<[Option<SlotId>; 64]>>,
     unreferenced: Vec<SlotId>,
     free: Vec<SlotId>,
 }
@@ -45,7 +45,7 @@ impl Slots {
     /// Adds a slot with one reference. `store` puts its bytes somewhere.
     pub fn insert(&mut self, checksum: u64, store: impl FnOnce(SlotId) -> Location) -> SlotId {
         let new = || u32::try_from(self.slots.len() + 1).ok().and_then(NonZeroU32::new).map(SlotId);
-        let id = self.free.pop().or_else(new).expect("a job evicts less than 16 TiB");
+        let id = self.free.pop().or_else(new).expect("a pager evicts less than 16 TiB");
         let slot = Slot { references: 1, location: store(id), checksum };
         match self.slots.get_mut(index_of(id)) {
             Some(reused) => *reused = slot,
@@ -71,14 +71,14 @@ impl Slots {
     }
 
     /// Drops a block's references later, so that a large `munmap` or an exit does not delay faults.
-    pub(crate) fn abandon(&mut self, block: Rc<[Option<SlotId>; 64]>) {
+    pub fn abandon(&mut self, block: Arc<[Option<SlotId>; 64]>) {
         self.abandoned.push(block);
     }
 
     /// Drops the references of some abandoned blocks.
     pub fn sweep(&mut self) {
         let blocks = self.abandoned.split_off(self.abandoned.len().saturating_sub(SWEPT_BLOCKS));
-        blocks.into_iter().filter_map(Rc::into_inner).flatten().flatten().for_each(|id| self.release(id));
+        blocks.into_iter().filter_map(Arc::into_inner).flatten().flatten().for_each(|id| self.release(id));
     }
 
     /// Whether none are left.

@@ -1,0 +1,27 @@
+//! Stores evicted pages, for the pager of regions and for that of jobs.
+//!
+//! ```text
+//!  evicted page ──► BlockCompressor ──► Tier ──► SectorBuffer ──► Write ──► Regions ──► Read
+//!        └── if the TierPolicy does not admit it ────────────────────▲
+//! ```
+//!
+//! The [`Tier`] holds compressed pages in local memory. Pages that have no home go on to temporary [`Regions`], in
+//! [sectors](weft_paging::sectors), and their [slots](weft_paging::slots) say where. Each pager has its own page tables and
+//! threads.
+
+mod encoding;
+mod read;
+mod reader;
+mod regions;
+pub mod size_classes;
+mod tier;
+mod tier_policy;
+mod write;
+
+pub use encoding::{BlockCompressor, Hasher, expand};
+pub use read::Read;
+pub use reader::Reader;
+pub use regions::{Region, RegionWriter, Regions};
+pub use tier::{Entry, Index, Tier, slot_of};
+pub use tier_policy::{Admission, RemoteCapacity, TierPolicy};
+pub use write::{SectorBuffer, Write};
