@@ -50,6 +50,11 @@ def is_turned_off(env: Mapping[str, str], secret: bytes, directory: Path) -> boo
     return _stored(directory) == _words(_OFF, secret)
 
 
+def has_setting(directory: Path) -> bool:
+    """Whether the file has a setting, for any cluster. Raises `Misconfigured`."""
+    return bool(_stored(directory))
+
+
 def choose_encryption(env: Mapping[str, str], secret: bytes, directory: Path, *, can_encrypt: bool) -> None:
     """Store a coordinator's setting, before it opens its journal. Raises `Misconfigured`.
 

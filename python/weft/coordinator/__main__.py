@@ -53,7 +53,7 @@ from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import FOLDER, FileVault, MemoryVault
 from weft.coordinator.encryption import EncryptionNotice
-from weft.coordinator.exposure import check_new_credentials, set_up_encryption
+from weft.coordinator.exposure import check_new_credentials, restore_encryption, set_up_encryption
 from weft.coordinator.journal_wait import await_journal
 from weft.coordinator.keyring_task import KeyringTask
 from weft.coordinator.limits import Limits, limits_of
@@ -69,7 +69,7 @@ from weft.ledger.availability.layer import Layer
 from weft.ledger.availability.layers import MemoryLayer
 from weft.ledger.availability.layers_from_settings import check_layers, open_layers
 from weft.ledger.core.engine_choice import Strategy
-from weft.ledger.journal import open_journal, open_shared_journal
+from weft.ledger.journal import Journal, open_journal, open_shared_journal
 from weft.ledger.journal.acknowledged import AcknowledgedTail
 from weft.ledger.journal.lock import ProcessLock
 from weft.ledger.journal.snapshot_store import SnapshotFolder
@@ -121,6 +121,7 @@ def main(arguments: list[str] | None = None) -> int:
         limits = limits_of(settings)
         if settings.journal.kind is not JournalKind.MEMORY:
             _close_stored_data(settings.data_dir)
+        restore_encryption(settings, log)
         if flags.join_chain and membership is not None:
             with ProcessLock.take(settings.data_dir / SHARED_LOCK):
                 adopt_chain(membership.chain, settings.data_dir, PublisherKey(settings.keyring))
@@ -216,7 +217,7 @@ async def _serve(
     keyring = KeyringTask(coordinator, settings, machine_key, os.environ, log)
     watchers.append(start_background("reporting the keyring", keyring.run))
     try:
-        await _answer_requests(settings, coordinator, listener, log)
+        await _answer_requests(settings, coordinator, opened.journal, listener, log)
     finally:
         for task in watchers:
             task.cancel()
@@ -301,7 +302,7 @@ def _assemble(
 
 
 async def _answer_requests(
-    settings: CoordinatorSettings, coordinator: Coordinator, listener: socket.socket, log: Log
+    settings: CoordinatorSettings, coordinator: Coordinator, journal: Journal, listener: socket.socket, log: Log
 ) -> None:
     """Serve until SIGTERM, or until one of the coordinator's tasks fails; raises its error."""
     url = f"http://{join_address(settings.host, listener.getsockname()[1])}"
@@ -312,7 +313,8 @@ async def _answer_requests(
 
     server = HttpServer(coordinator.app, announce, coordinator.drain, memory_bytes=_memory_bytes())
     follow_keys(coordinator.keys, server, coordinator.gate)
-    notice = EncryptionNotice(server, os.environ, settings, log)
+    notice = EncryptionNotice(server, journal, os.environ, settings, log)
+    await notice.mark_journal()
     following = [start_background("watching the encryption setting", notice.watch)]
     if settings.journal.is_shared or coordinator.member is not None:
         from weft.coordinator.failover_notice import FailoverNotice

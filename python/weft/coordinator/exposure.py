@@ -3,8 +3,9 @@
 from collections.abc import Mapping
 from typing import Final
 
-from weft.config import CoordinatorSettings, is_encrypted, is_loopback
-from weft.config.encryption import choose_encryption, given_encryption, is_turned_off
+from weft.config import CoordinatorSettings, is_encrypted, is_loopback, store_encryption
+from weft.config.encryption import choose_encryption, given_encryption, has_setting, is_turned_off
+from weft.ledger.journal.sqlite import FILE_NAME, is_marked_encrypted
 from weft.model.errors import Misconfigured
 from weft.model.journal_address import JournalKind
 from weft.runtime.native_core import describe_missing_core, has_core
@@ -12,6 +13,19 @@ from weft.runtime.telemetry import Log
 
 CREDENTIAL_LENGTH_MIN: Final = 16
 """Anyone who can connect can test guesses of the secret offline. So many random characters have about 100 bits."""
+
+
+def restore_encryption(settings: CoordinatorSettings, log: Log) -> None:
+    """Store the setting again if an encrypted cluster's journal was restored without it. Raises `Misconfigured`.
+
+    Otherwise the directory would look like that of an unencrypted cluster of 0.5.0, which has no setting.
+    """
+    directory = settings.data_dir
+    if settings.journal.kind is JournalKind.MEMORY or has_setting(directory):
+        return
+    if any(map(is_marked_encrypted, [directory / FILE_NAME, *directory.glob(f"chain/*/cache/{FILE_NAME}")])):
+        store_encryption(directory, settings.secret, is_on=True)
+        log.info("the file `encryption` was missing, and was restored from the journal: the cluster is encrypted")
 
 
 def set_up_encryption(env: Mapping[str, str], settings: CoordinatorSettings, log: Log) -> None:

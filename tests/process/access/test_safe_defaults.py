@@ -118,6 +118,24 @@ def test_setting_of_the_first_start_stays(tmp_path, first, setting):
             assert encryption_of(coordinator) == setting
 
 
+@pytest.mark.parametrize("is_switched", [False, True])
+@pytest.mark.parametrize("setting", ["on", "off"])
+def test_journal_that_is_restored_alone_keeps_its_setting(tmp_path, setting, is_switched):
+    data, restored = tmp_path / "data", tmp_path / "restored"
+    first = "on" if (setting == "on") != is_switched else "off"
+    data.mkdir()
+    restored.mkdir()
+    config.store_encryption(data, SECRET.encode(), is_on=first == "on")
+    with Coordinator(data, WEFT_SECRET=SECRET) as coordinator:
+        assert coordinator.post("/register", {"id": "n", "zone": "a", "addr": "h:1", "capacity_gb": 1}).is_success
+        config.store_encryption(data, SECRET.encode(), is_on=setting == "on")
+        wait_until(lambda: encryption_of(coordinator) == setting)
+    for path in data.glob("journal.sqlite*"):
+        path.copy_into(restored)
+    with Coordinator(restored, WEFT_SECRET=SECRET) as coordinator:
+        assert (encryption_of(coordinator), [node["id"] for node in coordinator.get("/nodes")]) == (setting, ["n"])
+
+
 def test_failed_switch_leaves_no_setting(tmp_path):
     with pytest.raises(LookupError), restored_on_failure(tmp_path):  # noqa: PT012
         config.store_encryption(tmp_path, SECRET.encode(), is_on=False)
@@ -143,6 +161,9 @@ def test_unencrypted_cluster_of_0_5_keeps_its_setting_and_gets_private_files(tmp
         assert [path.name for path in data.glob("journal.*") if stat.S_IMODE(path.stat().st_mode) & 0o077] == []
         config.store_encryption(data, config.find_secret({}, data), is_on=True)
         wait_until(lambda: encryption_of(coordinator) == "on")
+    (data / config.ENCRYPTION_FILE).unlink()
+    with Coordinator(data) as coordinator:
+        assert encryption_of(coordinator) == "on"
 
 
 def test_core_dumps_have_no_memory(pool):

@@ -70,8 +70,10 @@ costs more than the statement itself while the event loop is busy.
 """
 
 _MAGIC: Final = b"SQLite format 3\0"
-_HEADER: Final = struct.Struct(">16s44xI")
-"""The beginning of an SQLite file, up to its `user_version`."""
+_HEADER: Final = struct.Struct(">16s44xI4xI")
+"""The beginning of an SQLite file, with its `user_version` and its `application_id`."""
+_ENCRYPTED: Final = int.from_bytes(b"WTLS")
+"""The `application_id` while the cluster is encrypted. Otherwise it is 0, as in all journals of 0.5.0."""
 _NOTHING: Final = Tail(Position(0), NO_DIGEST)
 _ERRNOS: Final = {
     sqlite3.SQLITE_FULL: errno.ENOSPC,
@@ -148,6 +150,10 @@ class SqliteJournal:
         Closing does the same, but does not say if it failed.
         """
         await self._run(self._checkpoint)
+
+    async def mark(self, *, is_encrypted: bool) -> None:
+        """Record whether the cluster is encrypted, for `is_marked_encrypted`. Raises `JournalFailed`."""
+        await self._run(lambda: self._mark(_ENCRYPTED if is_encrypted else 0))
 
     async def close(self) -> None:
         """Finish running work, close the file and release the lock."""
@@ -303,6 +309,13 @@ class SqliteJournal:
                 path=str(self.path),
             )
 
+    def _mark(self, application_id: int) -> None:
+        with self._failing("write to"):
+            if self._connection.execute("PRAGMA application_id").fetchone() != (application_id,):
+                self._connection.execute(f"PRAGMA application_id = {application_id}")
+                # The mark is read from the file itself, which works for a damaged journal too.
+                self._connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+
     def _begin(self, after: Position, digest: Digest) -> None:
         with self._failing("begin"):
             moved = self._connection.execute(
@@ -372,12 +385,22 @@ def _damaged_tail(path: Path) -> JournalDamaged:
 
 def check_layout(path: Path) -> None:
     """Raise `JournalFailed` if a later version of Weft wrote this journal. Reads only the first bytes of the file."""
-    with contextlib.suppress(OSError), path.open("rb") as file:
-        header = file.read(_HEADER.size)
-        if len(header) == _HEADER.size:
-            magic, version = _HEADER.unpack(header)
-            if magic == _MAGIC and version > SCHEMA_VERSION:
-                raise _too_new(path, version)
+    if (version := _read_header(path)[0]) > SCHEMA_VERSION:
+        raise _too_new(path, version)
+
+
+def is_marked_encrypted(path: Path) -> bool:
+    """Whether this journal says that its cluster is encrypted. This process must not have it open."""
+    return _read_header(path)[1] == _ENCRYPTED
+
+
+def _read_header(path: Path) -> tuple[int, int]:
+    """The `user_version` and the `application_id`; zeros unless it is an SQLite file."""
+    with contextlib.suppress(OSError, struct.error), path.open("rb") as file:
+        magic, version, application_id = _HEADER.unpack(file.read(_HEADER.size))
+        if magic == _MAGIC:
+            return version, application_id
+    return 0, 0
 
 
 def _too_new(path: Path, version: int) -> JournalFailed:
