@@ -32,7 +32,6 @@ from weft.config import (
     CelestiaSettings,
     CoordinatorSettings,
     check_tokens,
-    is_loopback,
     join_address,
     own_names,
     read_authorities,
@@ -40,7 +39,6 @@ from weft.config import (
     read_committee_settings,
     read_coordinator_settings,
     read_layer_settings,
-    read_token_file,
     unused_settings,
 )
 from weft.config.credentials import is_secret_quoted
@@ -53,7 +51,7 @@ from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import FOLDER, FileVault, MemoryVault
 from weft.coordinator.encryption import EncryptionNotice
-from weft.coordinator.exposure import check_new_credentials, restore_encryption, set_up_encryption
+from weft.coordinator.exposure import check_credentials, require_long_credentials, restore_encryption, set_up_encryption
 from weft.coordinator.journal_wait import await_journal
 from weft.coordinator.keyring_task import KeyringTask
 from weft.coordinator.limits import Limits, limits_of
@@ -140,6 +138,8 @@ def main(arguments: list[str] | None = None) -> int:
                 raise Misconfigured(_NOT_IN_A_CHAIN, variable="WEFT_CHAIN")
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 runner.run(work)
+            if flags.begin_log:
+                require_long_credentials(settings.data_dir)
             return 0
         if settings.journal.is_shared and settings.journal_wait_s:
             # Before it listens, so that clients turn to other coordinators at once.
@@ -200,9 +200,7 @@ async def _serve(
             )
     coordinator = _assemble(settings, limits, opened, layers, keys, machine_key, listener.getsockname()[1], clock, log)
     try:
-        if membership is None and not is_loopback(settings.host) and await opened.journal.tail() == 0:
-            in_file = () if settings.token_file is None else read_token_file(settings.token_file)
-            check_new_credentials(settings.secret, (*settings.tokens, *in_file))
+        check_credentials(settings, is_new=membership is None and await opened.journal.tail() == 0)
         await check_layers(layers)
         await coordinator.start()
     except BaseException:

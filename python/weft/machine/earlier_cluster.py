@@ -30,6 +30,7 @@ _NAMES: Final = (
     "coordinators.json",
     "encryption",
     "journal.sqlite",
+    "long-credentials",
     "machine.json",
     "nats-",
     "objects",

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import weft
-from harness.processes import environment
+from harness.processes import environment, run_module
 from harness.servers import Coordinator, Server, attempt, emergency_server
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S
@@ -107,8 +107,26 @@ def test_new_cluster_for_other_machines_refuses_a_short_credential(tmp_path, var
         refused = attempt("--host", "0.0.0.0", "--port", "0", "--data-dir", str(tmp_path), **{variable: "test"})
         assert (refused.returncode, f"{variable} has fewer than 16" in refused.stderr) == (2, True)
     Coordinator(tmp_path, **{variable: "test"}).kill()
-    with Coordinator(tmp_path, "--host", "0.0.0.0", **{variable: "test"}) as existing:
-        assert encryption_of(existing) == "on"
+    refused = attempt("--host", "0.0.0.0", "--port", "0", "--data-dir", str(tmp_path), **{variable: "test"})
+    assert (refused.returncode, f"{variable} has fewer than 16" in refused.stderr) == (2, True)
+
+
+def test_rotation_replaces_the_short_secret_of_a_cluster_that_began_offline(tmp_path):
+    assert attempt("--begin-log", "--data-dir", str(tmp_path), WEFT_SECRET="test").returncode == 0
+    refused = attempt("--host", "0.0.0.0", "--port", "0", "--data-dir", str(tmp_path), WEFT_SECRET="test")
+    assert "`weft secret rotate`" in refused.stderr
+    with Coordinator(tmp_path, WEFT_SECRET="test") as local:
+        env = {"WEFT_SECRET": "test", "WEFT_COORDINATOR": local.url, "WEFT_DATA_DIR": str(tmp_path)}
+        rotated = run_module("weft.cli", "secret", "rotate", "--yes", **env)
+        assert rotated.returncode == 0, rotated.stderr
+    Coordinator(tmp_path, "--host", "0.0.0.0", WEFT_SECRET="test").kill()
+
+
+def test_cluster_of_0_5_keeps_its_short_credentials(tmp_path):
+    short = {"WEFT_SECRET": "test", "WEFT_TOKENS": "test"}
+    Coordinator(tmp_path / "data", PYTHONPATH=str(package_of("02a88b3b", tmp_path)), **short).kill()
+    for host in ("127.0.0.1", "0.0.0.0"):
+        Coordinator(tmp_path / "data", "--host", host, **short).kill()
 
 
 @pytest.mark.parametrize(("first", "setting"), [({}, "on"), ({"WEFT_ENCRYPTION": "off"}, "off")])

@@ -10,7 +10,7 @@ from weft.config.chain import CHAIN_FILE, host_and_port, parse_member, stored_ch
 from weft.config.chain_membership import with_secret
 from weft.config.used_journals import last_used_shared_journal
 from weft.coordinator.chain.directory import cache_of, member_key
-from weft.coordinator.exposure import check_new_credentials
+from weft.coordinator.exposure import check_lengths, needs_long_credentials
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
 from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.leader_election import TERM_PULSE_MS
@@ -57,8 +57,9 @@ async def found_chain(
     with closing(ProcessLock.take(directory / SHARED_LOCK)):
         state, answered = await _read_log(settings, clock, random, log)
         is_new = state.ledger is None
+        if is_new or (needs_long_credentials(directory) and not config.is_loopback(host_and_port(members[0])[0])):
+            check_lengths(settings.secret, is_new=is_new)
         if is_new:
-            check_new_credentials(settings.secret)
             writer = Writer(log, Metrics())
             await JournalBackend(writer, MemoryJournal(), clock, random, log).open("founder")
             state = writer.state
