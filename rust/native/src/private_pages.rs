@@ -19,6 +19,6 @@ impl PrivatePages {
     /// Answers a request: there is no place now. The reason is printed if the local memory limit is then exceeded.
     #[pyo3(signature = (reason = "no more remote memory is available"))]
     fn refuse_place(&self, reason: &str) {
-        self.0.refuse_place(reason);
+        self.0.refuse_region(reason);
     }
 }

@@ -416,7 +416,7 @@ impl Window {
             return Err(errors::argument("only an exclusive window can be a place"));
         }
         let sink = Box::new(PlaceSink(self.pager()?));
-        pages.0.add_place(source, sink, (self.len / PAGE_BYTES) as u64);
+        pages.0.add_region(source, sink, (self.len / PAGE_BYTES) as u64);
         Ok(())
     }
 

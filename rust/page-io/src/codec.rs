@@ -1,4 +1,4 @@
-//! Compresses single pages by [`bit_packing`] or with LZ4, and gives up early on content that does not compress.
+//! Compresses single pages by [`bit_packing`] or with LZ4.
 
 use lz4::block;
 use weft_sys::memory::PAGE_BYTES as PAGE;
@@ -7,10 +7,8 @@ use super::bit_packing::{self, MARK, PACKED_BYTES_MAX};
 
 /// The longest compressed page that is kept. With what is stored beside it, it saves a quarter.
 pub const COMPRESSED_BYTES_MAX: usize = 3 * PAGE / 4 - 8;
-/// Pages in a row that did not compress, after which only samples are tried.
-const MISSES_MAX: u32 = 8;
-/// One of so many pages is a sample then, which costs random content less than a hundredth of its time. It is a prime
-/// number, so that samples do not keep to one column of an array.
+/// Where bit packing is about as good as LZ4, that is tried on one of so many pages. It is a prime number, so that samples do not keep
+/// to one column of an array.
 const SAMPLE_PAGES: u32 = 31;
 
 /// A buffer for a compressed page.
@@ -20,8 +18,6 @@ pub type CopyBuffer = [u8; COMPRESSED_BYTES_MAX];
 pub struct Compressor {
     /// More than any page needs, so that LZ4 leaves out its checks of the end.
     buffer: Vec<u8>,
-    /// Pages since the last one that compressed.
-    misses: u32,
     packed: Vec<u8>,
     /// The packed length of the last page on which LZ4 did not pay, and for how many similar pages it is not tried.
     column: (usize, u32),
@@ -29,18 +25,11 @@ pub struct Compressor {
 
 impl Default for Compressor {
     fn default() -> Self {
-        Self { buffer: vec![0; 2 * PAGE], misses: 0, packed: vec![0; PACKED_BYTES_MAX], column: (0, 0) }
+        Self { buffer: vec![0; 2 * PAGE], packed: vec![0; PACKED_BYTES_MAX], column: (0, 0) }
     }
 }
 
 impl Compressor {
-    /// Whether the next page is worth a try.
-    pub fn tries_next(&mut self) -> bool {
-        let tries = self.misses < MISSES_MAX || self.misses.is_multiple_of(SAMPLE_PAGES);
-        self.misses = self.misses.wrapping_add(1);
-        tries
-    }
-
     /// The compressed page; `None` if that saves too little.
     pub fn compress(&mut self, page: &[u8]) -> Option<&[u8]> {
         let packed = self.pack(page).map(<[u8]>::len);
@@ -53,16 +42,12 @@ impl Compressor {
             self.column = (packed, SAMPLE_PAGES - 1);
             return Some(&self.packed[..packed]);
         }
-        (len <= COMPRESSED_BYTES_MAX).then(|| {
-            self.misses = 0;
-            &self.buffer[..len]
-        })
+        (len <= COMPRESSED_BYTES_MAX).then(|| &self.buffer[..len])
     }
 
     /// The same without LZ4. This costs less than sending the bytes that it saves, on any link.
     pub fn pack(&mut self, page: &[u8]) -> Option<&[u8]> {
         let len = bit_packing::pack(page, &mut self.packed)?;
-        self.misses = 0;
         Some(&self.packed[..len])
     }
 }

@@ -1,7 +1,8 @@
 //! What is computed from a page's content: its checksum, and its compressed form. Any thread can do that.
 
-use std::io;
+use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use twox_hash::XxHash3_64;
 use weft_page_io::codec::{Compressor, decompress};
@@ -12,23 +13,19 @@ use crate::tier_policy::Admission;
 /// Where LZ4 does not pay, it is tried on one page in so many. The period is prime, so that it follows no column.
 const SAMPLE_PAGES: u32 = 31;
 
-/// Checksums decide whether pages are equal, so they have a random seed: a program's input must not be able to choose collisions.
-#[derive(Clone, Copy)]
-pub struct Hasher(u64);
+/// The checksum of an uncompressed page. It never leaves this process.
+pub fn checksum(page: &[u8]) -> u64 {
+    XxHash3_64::oneshot_with_seed(seed(), page)
+}
 
-impl Hasher {
-    /// One with a new seed.
-    ///
-    /// # Errors
-    /// The kernel has no random numbers.
-    pub fn new() -> io::Result<Self> {
-        weft_sys::random::number().map(Self)
+/// Checksums decide whether pages are equal, so a program's input must not be able to choose collisions. A `OnceLock` could stay
+/// locked in a forked child.
+fn seed() -> u64 {
+    static SEED: AtomicU64 = AtomicU64::new(0);
+    if SEED.load(Relaxed) == 0 {
+        let _ = SEED.compare_exchange(0, RandomState::new().hash_one(0) | 1, Relaxed, Relaxed);
     }
-
-    /// The checksum of an uncompressed page.
-    pub fn checksum(self, page: &[u8]) -> u64 {
-        XxHash3_64::oneshot_with_seed(self.0, page)
-    }
+    SEED.load(Relaxed)
 }
 
 /// Compresses one block at a time.

@@ -13,12 +13,12 @@ mod encoding;
 mod read;
 mod reader;
 mod regions;
-pub mod size_classes;
+mod size_classes;
 mod tier;
 mod tier_policy;
 mod write;
 
-pub use encoding::{BlockCompressor, Hasher, expand};
+pub use encoding::{BlockCompressor, checksum, expand};
 pub use read::Read;
 pub use reader::Reader;
 pub use regions::{Region, RegionWriter, Regions};

@@ -10,7 +10,7 @@ use weft_paging::sectors::Sector;
 use weft_paging::slots::{Location, SlotId, Slots};
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 
-use crate::encoding::{Hasher, expand};
+use crate::encoding::{checksum, expand};
 use crate::regions::Regions;
 
 /// Up to 64 pages on their way back. `T` is what the pager remembers of them.
@@ -93,17 +93,17 @@ impl<T> Read<T> {
     }
 
     /// All requests must have ended.
-    pub(crate) fn expand_and_verify(&mut self, hasher: Hasher) {
+    pub(crate) fn expand_and_verify(&mut self) {
         // SAFETY: all requests have ended, so only this read uses its buffer.
         let buffer = unsafe { std::slice::from_raw_parts_mut(self.buffer.base(), self.buffer.len()) };
         let mut expanded = [0; PAGE];
         // From the end, so that no page overwrites a sector that is still needed.
-        for (position, Stored { index, bytes, checksum }) in self.stored.iter().enumerate().rev() {
+        for (position, Stored { index, bytes, checksum: expected }) in self.stored.iter().enumerate().rev() {
             let page = position * PAGE..(position + 1) * PAGE;
             if *bytes != page && expand(&buffer[bytes.clone()], &mut expanded) {
                 buffer[page.clone()].copy_from_slice(&expanded);
             }
-            if self.failed >> index & 1 == 0 && hasher.checksum(&buffer[page]) != *checksum {
+            if self.failed >> index & 1 == 0 && checksum(&buffer[page]) != *expected {
                 let run = self.runs.iter().find(|run| run.sectors.contains(&(bytes.start / PAGE)));
                 let node = run.map(|run| run.source.home(run.page).to_string()).expect("each sector is in a run");
                 let detail = "it returned different data than was stored".to_owned();

@@ -7,7 +7,6 @@ use std::time::Instant;
 use weft_page_io::Reactor;
 use weft_page_io::page_source::{PageChannel, PageSource};
 
-use crate::encoding::Hasher;
 use crate::read::Read;
 
 /// A read has at most so many requests. Their ids are consecutive.
@@ -23,15 +22,15 @@ pub struct Reader<T> {
     in_flight: BTreeMap<u64, (Read<T>, usize)>,
     started: u64,
     last_region: usize,
-    hasher: Hasher,
+}
+
+impl<T> Default for Reader<T> {
+    fn default() -> Self {
+        Self { channels: BTreeMap::new(), in_flight: BTreeMap::new(), started: 0, last_region: 0 }
+    }
 }
 
 impl<T> Reader<T> {
-    /// For slots whose checksums are those of `hasher`.
-    pub fn new(hasher: Hasher) -> Self {
-        Self { channels: BTreeMap::new(), in_flight: BTreeMap::new(), started: 0, last_region: 0, hasher }
-    }
-
     /// Accepts a read, as [`PageChannel::submit`] does.
     pub fn submit(&mut self, read: Read<T>, deadline: Instant, is_optional: bool) {
         self.started += 1;
@@ -60,7 +59,7 @@ impl<T> Reader<T> {
             }
             *requests -= 1;
             if *requests == 0 {
-                read.expand_and_verify(self.hasher);
+                read.expand_and_verify();
                 ended.extend(self.in_flight.remove(&(id / RUNS_MAX)).map(|(read, _)| read));
             }
         }

@@ -138,7 +138,7 @@ impl Options {
         self.io().limits()
     }
 
-    fn io(&self) -> IoOptions {
+    pub(crate) fn io(&self) -> IoOptions {
         let Self { buffer_bytes, fault_deadline, outage_timeout, spin, compresses, always_compresses, .. } = *self;
         IoOptions { buffer_bytes, fault_deadline, outage_timeout, spin, compresses, always_compresses }
     }

@@ -1,4 +1,4 @@
-//! Joins the replies of reads that a channel has split, because their pages are stored in several places.
+//! Joins the replies of reads that a channel has split, because their pages are stored apart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ struct Whole {
     open: u32,
 }
 
-/// The split reads of one channel. `T` is what it remembers of each part.
-pub(crate) struct SplitReads<T> {
+/// The split reads of one channel.
+pub(crate) struct SplitReads {
     wholes: BTreeMap<u64, Whole>,
     /// By the part's id: the id of its read, and its first page there.
-    parts: BTreeMap<u64, (u64, u32, T)>,
+    parts: BTreeMap<u64, (u64, u32)>,
     next_id: u64,
     done: Vec<Completion>,
 }
 
-impl<T> SplitReads<T> {
+impl SplitReads {
     pub fn new() -> Self {
         Self { wholes: BTreeMap::new(), parts: BTreeMap::new(), next_id: 0, done: Vec::new() }
     }
@@ -33,10 +33,10 @@ impl<T> SplitReads<T> {
     }
 
     /// Adds a part that reads `count` pages from `page` on, into the memory of the read from its page `index` on.
-    pub fn part(&mut self, read: &PageRead, index: u32, page: u64, count: u32, note: T) -> PageRead {
+    pub fn part(&mut self, read: &PageRead, index: u32, page: u64, count: u32) -> PageRead {
         self.wholes.get_mut(&read.id).expect("it is open").open += 1;
         self.next_id += 1;
-        self.parts.insert(self.next_id, (read.id, index, note));
+        self.parts.insert(self.next_id, (read.id, index));
         let into = read.into.part(index as usize * PAGE, count as usize * PAGE).expect("a part of the read");
         PageRead { id: self.next_id, page, count, into, ..*read }
     }
@@ -55,11 +55,11 @@ impl<T> SplitReads<T> {
     pub fn complete(
         &mut self,
         (id, result): Completion,
-        finish: impl FnOnce(T, PageReply) -> Result<PageReply, FetchError>,
+        finish: impl FnOnce(PageReply) -> Result<PageReply, FetchError>,
     ) {
-        let (read, index, note) = self.parts.remove(&id).expect("a part ends once");
+        let (read, index) = self.parts.remove(&id).expect("a part ends once");
         let whole = &mut self.wholes.get_mut(&read).expect("it has a part").result;
-        match (result.and_then(|reply| finish(note, reply)), whole.as_mut()) {
+        match (result.and_then(finish), whole.as_mut()) {
             (Ok(part), Ok(reply)) => {
                 reply.zero_map |= part.zero_map << index;
                 if reply.bytes == 0 {

@@ -66,7 +66,7 @@ fn private(pages: u64, place_pages: u64) -> Option<(Pager, Arc<Home>)> {
     let private = PrivatePages::new(Arc::new(Source(Home::fresh(pages))), pages);
     let place = Home::fresh(place_pages);
     if place_pages > 0 {
-        private.add_place(Arc::new(Source(Arc::clone(&place))), Box::new(Sink(Arc::clone(&place))), place_pages);
+        private.add_region(Arc::new(Source(Arc::clone(&place))), Box::new(Sink(Arc::clone(&place))), place_pages);
     }
     let (source, sink) = (PrivateSource(Arc::clone(&private)), PrivateSink(private));
     let bytes = pages * PAGE as u64;

@@ -53,12 +53,12 @@ impl Private {
             move || {
                 while let Some(count) = pages.await_request() {
                     if places.lock().unwrap().len() == places_max {
-                        pages.refuse_place("the test has no more");
+                        pages.refuse_region("the test has no more");
                         continue;
                     }
                     let home = Home::fresh(count);
                     places.lock().unwrap().push(Arc::clone(&home));
-                    pages.add_place(Arc::new(Source(Arc::clone(&home))), Box::new(Sink(home)), count);
+                    pages.add_region(Arc::new(Source(Arc::clone(&home))), Box::new(Sink(home)), count);
                 }
             }
         });
@@ -183,7 +183,7 @@ fn pages_that_bypassed_the_tier_are_compressed_when_capacity_runs_out() {
 fn page_that_is_dropped_during_its_write_gets_no_slot() {
     let pages = PrivatePages::new(Arc::new(Source(Home::written(PAGES))), PAGES);
     let place = Home::fresh(STRETCH_PAGES);
-    pages.add_place(Arc::new(Source(Arc::clone(&place))), Box::new(Sink(place)), STRETCH_PAGES);
+    pages.add_region(Arc::new(Source(Arc::clone(&place))), Box::new(Sink(place)), STRETCH_PAGES);
     let (source, mut sink) = (PrivateSource(Arc::clone(&pages)), PrivateSink(pages));
     let mut bytes = vec![99; 2 * PAGE];
     sink.expect_write();

@@ -7,9 +7,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::PAGE_BYTES;
-use crate::temporary_regions::next_region_pages;
 
 const CHUNK_SECTORS: u32 = 64;
+/// A region is this part of all others. Within the limits, little is reserved in vain, and no region takes long to create.
+const REGION_PART: u64 = 4;
+const REGION_SECTORS_MIN: u64 = (64 << 20) / PAGE_BYTES;
+const REGION_SECTORS_MAX: u64 = (1 << 30) / PAGE_BYTES;
+/// Each region has its own lease and connections, so those of a very large program are this part of all others.
+const LARGE_REGION_PART: u64 = 16;
+const REGION_UNIT_SECTORS: u64 = 1024;
 
 /// A page of remote memory. The numbers of a released region are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,9 +38,25 @@ pub struct Sectors {
     regions: BTreeMap<u32, Region>,
     /// The count of free sectors and the first sector of each chunk that has any.
     chunks: BTreeSet<(Reverse<u32>, u32)>,
+    /// More than so many are never needed, if that is known.
+    needed_max: Option<u64>,
 }
 
 impl Sectors {
+    /// For a pager that never uses more than `count` sectors.
+    pub fn at_most(count: u64) -> Self {
+        Self { needed_max: Some(count.next_multiple_of(CHUNK_SECTORS.into())), ..Self::default() }
+    }
+
+    /// Whether it has that many.
+    pub fn is_complete(&self) -> bool {
+        self.missing() == 0
+    }
+
+    fn missing(&self) -> u64 {
+        self.needed_max.map_or(u64::MAX, |needed| needed.saturating_sub(self.capacity()))
+    }
+
     /// Adds a region.
     pub fn add(&mut self, number: usize, size_bytes: u64) {
         let chunks = (size_bytes / PAGE_BYTES) as u32 / CHUNK_SECTORS;
@@ -52,7 +74,8 @@ impl Sectors {
         self.regions.values().filter(|region| !region.is_retired)
     }
 
-    fn capacity(&self) -> u64 {
+    /// How many sectors there are, free or not.
+    pub fn capacity(&self) -> u64 {
         self.usable().map(|region| region.references.len() as u64).sum()
     }
 
@@ -127,7 +150,7 @@ impl Sectors {
     /// The size of the region to add next, once less than half of that is free.
     pub fn wanted_bytes(&self) -> Option<u64> {
         let sectors = next_region_sectors(self.capacity());
-        (self.free_count() < sectors / 2).then_some(sectors * PAGE_BYTES)
+        (self.free_count() < sectors / 2 && !self.is_complete()).then(|| sectors.min(self.missing()) * PAGE_BYTES)
     }
 
     /// Removes an empty region that would not be wanted again soon, and returns its number. Region 0 stays, because the job
@@ -144,9 +167,10 @@ impl Sectors {
     }
 }
 
-/// A region is a quarter as large as all others.
+/// The size of the region that follows others of this capacity.
 fn next_region_sectors(capacity: u64) -> u64 {
-    next_region_pages(capacity, 4, 1024)
+    let sectors = (capacity / REGION_PART).clamp(REGION_SECTORS_MIN, REGION_SECTORS_MAX);
+    sectors.max(capacity / LARGE_REGION_PART).next_multiple_of(REGION_UNIT_SECTORS)
 }
 
 #[cfg(test)]
@@ -171,6 +195,26 @@ mod tests {
         taken.into_iter().skip(10).for_each(|sector| sectors.release(sector));
         while sectors.remove_surplus().is_some() {}
         assert_eq!((sectors.capacity(), sectors.wanted_bytes()), (next_region_sectors(0), None));
+    }
+
+    #[test]
+    fn regions_are_few_and_reserve_little_in_vain() {
+        let (mut capacity, mut regions) = (0, 0);
+        while capacity < (1 << 40) / PAGE_BYTES {
+            let next = next_region_sectors(capacity);
+            assert!(next <= REGION_SECTORS_MAX.max(capacity / 15), "{next} after {capacity}");
+            (capacity, regions) = (capacity + next, regions + 1);
+        }
+        assert!(regions < 100, "{regions} regions for 1 TiB");
+    }
+
+    #[test]
+    fn no_more_is_wanted_than_can_be_used() {
+        let mut sectors = Sectors::at_most(100);
+        assert_eq!(sectors.wanted_bytes(), Some(128 * PAGE_BYTES));
+        sectors.add(0, 128 * PAGE_BYTES);
+        assert!(sectors.allocate(100).is_some());
+        assert_eq!(sectors.wanted_bytes(), None);
     }
 
     #[test]

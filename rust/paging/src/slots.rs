@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use crate::PAGE_BYTES;
 use crate::sectors::Sector;
 
 /// Freeing the storage of so many blocks takes about half a millisecond.
@@ -22,6 +23,25 @@ pub enum Location {
     Writeback { buffer: u32, page: u8, offset: u16, len: u16 },
     /// On lenders. Compressed pages can share a sector.
     Remote { sector: Sector, offset: u16, len: u16 },
+}
+
+impl Location {
+    /// That of `len` bytes at an `offset` of content that was written to `sectors`.
+    pub fn within(sectors: &[Sector], offset: usize, len: usize) -> Self {
+        let page = PAGE_BYTES as usize;
+        Self::Remote { sector: sectors[offset / page], offset: (offset % page) as u16, len: len as u16 }
+    }
+
+    /// The sector of a remote slot.
+    pub fn sector(self) -> Sector {
+        let Self::Remote { sector, .. } = self else { unreachable!("only remote slots have a sector") };
+        sector
+    }
+
+    /// Whether it takes a sector of its own, so that repacking may save capacity.
+    pub fn is_uncompressed_remote(self) -> bool {
+        matches!(self, Self::Remote { len, .. } if u64::from(len) == PAGE_BYTES)
+    }
 }
 
 #[derive(Debug)]

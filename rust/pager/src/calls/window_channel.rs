@@ -21,7 +21,7 @@ use crate::split_reads::SplitReads;
 struct WindowChannel {
     pager: Arc<Pager>,
     lenders: Box<dyn PageChannel>,
-    reads: SplitReads<()>,
+    reads: SplitReads,
     here: Arc<str>,
     done: Vec<Completion>,
 }
@@ -74,12 +74,12 @@ impl PageChannel for WindowChannel {
                     while index < end {
                         let page = read.page + u64::from(index);
                         let count = self.pager.target.run_at(page).clamp(1, end - index);
-                        self.lenders.submit(self.reads.part(&read, index, page, count, ()));
+                        self.lenders.submit(self.reads.part(&read, index, page, count));
                         index += count;
                     }
                 }
             }
-            Err(error) => self.done.push((self.reads.part(&read, 0, read.page, 0, ()).id, Err(refusal(&error)))),
+            Err(error) => self.done.push((self.reads.part(&read, 0, read.page, 0).id, Err(refusal(&error)))),
         }
         self.reads.close(read.id);
     }
@@ -87,7 +87,7 @@ impl PageChannel for WindowChannel {
     fn advance(&mut self, reactor: &mut Reactor, done: &mut Vec<Completion>) {
         self.lenders.advance(reactor, &mut self.done);
         for completion in self.done.drain(..) {
-            self.reads.complete(completion, |(), reply| {
+            self.reads.complete(completion, |reply| {
                 self.pager.target.tally().count_fetched(&reply.home, reply.bytes as u64);
                 Ok(reply)
             });

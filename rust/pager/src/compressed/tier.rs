@@ -1,36 +1,37 @@
-//! The compressed pages of one window: which there are, which came first, and how much capacity they may take.
+//! The compressed tier of one window: which pages it holds, which of them are changed, and how large it may be.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use weft_page_io::IoOptions;
+use weft_page_io::codec::CopyBuffer;
+use weft_page_store::{Admission, Index, RemoteCapacity, TierPolicy};
 use weft_paging::PAGE_BYTES;
-use weft_paging::faults::Fault;
+use weft_paging::page_bits::{bits_of, first_of};
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
-use weft_paging::tier_admission::{Admission, Candidate};
 use weft_paging::tier_size::TierSize;
+use weft_sys::clock;
 
 use crate::compressed::incompressible::Incompressible;
-use crate::compressed::records::{Entry, Record, Records};
+use crate::compressed::records::{Record, Records};
 use crate::compressed::refaults::Refaults;
 use crate::residency::budget::Budget;
-use weft_page_io::codec::CopyBuffer;
-use weft_page_store::size_classes::SizeClasses;
-use weft_paging::page_bits::{bits_of, first_of};
 
 /// What the tables take for each compressed page, roughly.
 const RECORD_BYTES: u64 = 24;
 /// This part of the budget stays uncompressed in any case, and at least 4 MiB: capacity for all that the fault threads fetch at a time.
 const UNCOMPRESSED_PART_MIN: u64 = 8;
 const UNCOMPRESSED_PAGES_MIN: u64 = 1024;
-/// The queue is cleared of groups without pages when it has doubled, and is at least this long.
-const QUEUE_GROUPS_MIN: usize = 1024;
-
-/// Pages of one block that entered together.
-#[derive(Clone, Copy)]
-struct Group {
-    block: u32,
-    stamp: u32,
-}
+/// A transfer of fewer pages says little about the link's rate. So many in one read take as long as one fault.
+const BATCH_PAGES: u64 = 16;
+/// The window is thrashing above half of this score.
+const SCATTER_MAX: u64 = 128;
+/// What a page costs more on a slow link than in the tier, at least.
+const SLOW_PAGE_US: f64 = 27.0;
+/// After this many consecutive pages that did not compress, only one of so many blocks is tried. Each try costs a hand-over to
+/// another thread.
+const MISSES_MAX: u64 = 1024;
+const SAMPLE_BLOCKS: u32 = 13;
 
 /// A copy of a compressed page.
 pub(crate) struct Copied<'a> {
@@ -48,22 +49,24 @@ struct Sending {
 
 /// The compressed pages of one window. Its lock is taken after all others.
 pub(crate) struct Tier {
-    memory: SizeClasses,
+    pages: weft_page_store::Tier,
+    policy: TierPolicy,
     records: Records,
-    /// Oldest first.
-    queue: VecDeque<Group>,
-    queue_groups_max: usize,
+    /// The pages that their lenders do not have, by block, and their number.
+    changed: BTreeMap<u32, u64>,
+    changed_count: u64,
     /// How many pages have left the window, and how many have left the tier for their lenders, plus 1.
     entered: u32,
     left: u32,
-    pages: u64,
-    changed: u64,
     sending: Vec<Sending>,
     /// Whether a flush is under way, so that changed pages may not enter.
     is_flushing: bool,
     size: TierSize,
-    admission: Admission,
-    admits_all: bool,
+    /// Rises while evicted pages return one by one, and falls while they return in batches.
+    scatter: u64,
+    /// Pages that were tried since the last one that compressed, and blocks that were candidates meanwhile.
+    misses: u64,
+    candidates: u32,
     /// Whether lenders hold compressed pages, whose reads say nothing about the link's bandwidth.
     has_sent_packed: bool,
     /// The pages of the budget that it has taken.
@@ -73,22 +76,21 @@ pub(crate) struct Tier {
 }
 
 impl Tier {
-    /// An empty tier. Unless it `admits_all`, blocks bypass it where their lenders are cheaper.
-    pub fn new(admits_all: bool) -> Self {
+    pub fn new(options: &IoOptions) -> Self {
         Self {
-            memory: SizeClasses::default(),
+            pages: weft_page_store::Tier::default(),
+            policy: TierPolicy::new(options),
             records: Records::default(),
-            queue: VecDeque::new(),
-            queue_groups_max: QUEUE_GROUPS_MIN,
+            changed: BTreeMap::new(),
+            changed_count: 0,
             entered: 1,
             left: 1,
-            pages: 0,
-            changed: 0,
             sending: Vec::new(),
             is_flushing: false,
             size: TierSize::default(),
-            admission: Admission::default(),
-            admits_all,
+            scatter: 0,
+            misses: 0,
+            candidates: 0,
             has_sent_packed: false,
             charged: 0,
             incompressible: Incompressible::default(),
@@ -98,12 +100,12 @@ impl Tier {
 
     /// How many pages it holds.
     pub fn pages(&self) -> u64 {
-        self.pages
+        self.pages.count()
     }
 
     /// How many of them their lenders do not have.
     pub fn changed_pages(&self) -> u64 {
-        self.changed
+        self.changed_count
     }
 
     /// How many pages of the budget it takes.
@@ -113,12 +115,13 @@ impl Tier {
 
     /// Whether it holds a page.
     pub fn has(&self, page: u64) -> bool {
-        self.entry(page).is_some()
+        self.records.entry(page).is_some()
     }
 
     /// Which of the `count` pages from `first` on it holds, as bits.
     pub fn bits(&self, first: u64, count: u32) -> u64 {
-        self.bits_where(first, count, |_, _| true)
+        let pages = (first..(first + u64::from(count)).min(self.records.end())).filter(|page| self.has(*page));
+        pages.fold(0, |bits, page| bits | 1 << (page - first))
     }
 
     /// Which of the `count` pages from `first` on must not be fetched from their lenders, as bits.
@@ -134,10 +137,9 @@ impl Tier {
 
     /// Copies a compressed page.
     pub fn copy<'a>(&self, page: u64, buffer: &'a mut CopyBuffer) -> Option<Copied<'a>> {
-        let Entry { slot, len, is_changed } = self.entry(page)?;
-        let bytes = &mut buffer[..len.into()];
-        self.memory.copy(slot, bytes);
-        Some(Copied { bytes, is_changed })
+        let bytes = self.pages.read(self.records.entry(page)?, buffer);
+        let (block, bit) = bit_of(page);
+        Some(Copied { bytes, is_changed: self.changed_in(block) & bit != 0 })
     }
 
     /// Whether more pages fit after the `pending` ones, with a budget of `limit` pages.
@@ -145,37 +147,38 @@ impl Tier {
         self.used_pages() + self.incompressible.count() + pending < ceiling(limit)
     }
 
-    /// Whether `pages` of a block are worth compressing, if they could go to their lenders as well. With `packs`, those store
-    /// pages of the tier compressed.
-    pub fn admits(&mut self, block: u32, pages: u64, changed: u64, packs: bool, limit: u64) -> bool {
-        let faulted = bits_of(pages).filter(|index| self.records.get(first_of(block) + u64::from(*index)).has_faulted);
-        let (faulted, modified) = (faulted.count() as u32, (pages & changed).count_ones());
-        let is_full = self.used_pages() >= self.wanted_pages(limit) / 8 * 7;
-        let candidate = Candidate { pages: pages.count_ones(), modified, faulted };
-        self.admits_all || self.admission.admits(candidate, is_full, packs)
+    /// Which pages of a block would be compressed.
+    pub fn admission(&self, capacity: RemoteCapacity) -> Admission {
+        self.policy.admission(capacity)
     }
 
-    /// `pages` were compressed to `bytes` and inserted in this time.
-    pub fn note_compressed(&mut self, pages: u64, bytes: u64, took: Duration) {
-        self.admission.compressed(pages, bytes, took);
+    /// The same for the next block, unless it bypasses the tier. A page with a home travels there uncompressed, so compressing it
+    /// pays only if it refaults from the tier.
+    pub fn admit(&mut self, capacity: RemoteCapacity) -> Option<Admission> {
+        self.candidates = self.candidates.wrapping_add(1);
+        let is_promising = self.misses < MISSES_MAX || self.candidates.is_multiple_of(SAMPLE_BLOCKS);
+        let enters = capacity != RemoteCapacity::Ample || self.policy.prefers_tier() && is_promising;
+        enters.then(|| self.admission(capacity))
     }
 
     /// None of the `pages` of an admitted block compressed.
     pub fn note_incompressible(&mut self, pages: u64) {
-        self.admission.did_not_compress(pages);
+        self.misses += pages;
     }
 
-    /// A lender has returned `pages` in this time.
+    /// A lender has returned `pages` in this time. It is zero if that took one turn of the event loop.
     pub fn note_read(&mut self, pages: u32, took: Duration) {
-        if pages == 1 || !self.has_sent_packed {
-            self.admission.read(pages.into(), took);
+        if u64::from(pages) >= BATCH_PAGES && !took.is_zero() && !self.has_sent_packed {
+            self.policy.note_transfer(u64::from(pages) * PAGE_BYTES, took);
         }
     }
 
     /// Lenders have taken `bytes` in this time, which `are_packed` compressed pages or not.
     pub fn note_written(&mut self, bytes: u64, are_packed: bool, took: Duration) {
         self.has_sent_packed |= are_packed;
-        self.admission.wrote(bytes / PAGE_BYTES, took);
+        if bytes >= BATCH_PAGES * PAGE_BYTES {
+            self.policy.note_transfer(bytes, took);
+        }
     }
 
     /// Whether changed pages may enter.
@@ -189,23 +192,21 @@ impl Tier {
     }
 
     /// Adds compressed pages of a block, each with its index there. Returns those for which there was memory, as bits.
-    pub fn insert<'a>(&mut self, block: u32, pages: impl Iterator<Item = (u32, &'a [u8])>, changed: u64) -> u64 {
+    pub fn insert<'a>(&mut self, block: u32, pages: impl Iterator<Item = (usize, &'a [u8])>, changed: u64) -> u64 {
         let mut inserted = 0_u64;
         for (index, compressed) in pages {
-            let page = u64::from(block) * BLOCK_PAGES + u64::from(index);
+            let page = first_of(block) + index as u64;
             self.remove(page);
-            let Ok(slot) = self.memory.push(page, compressed) else { break };
-            let is_changed = changed >> index & 1 == 1;
-            let entry = Some(Entry { slot, len: compressed.len() as u16, is_changed });
-            self.records.set(page, Record { entry, stamp: self.entered, ..Record::default() });
-            self.pages += 1;
-            self.changed += u64::from(is_changed);
+            let Ok(entry) = self.pages.push(page, compressed) else { break };
+            self.records.set(page, Record { entry: Some(entry), stamp: self.entered, has_passed: false });
             inserted |= 1 << index;
+            self.misses = 0;
         }
-        if inserted != 0 {
-            self.enqueue(Group { block, stamp: self.entered });
-            self.entered = self.entered.wrapping_add(inserted.count_ones());
+        if inserted & changed != 0 {
+            *self.changed.entry(block).or_default() |= inserted & changed;
+            self.changed_count += u64::from((inserted & changed).count_ones());
         }
+        self.entered = self.entered.wrapping_add(inserted.count_ones());
         inserted
     }
 
@@ -223,28 +224,28 @@ impl Tier {
 
     /// Pages `first..end` are in the window now.
     pub fn arrived(&mut self, first: u64, end: u64, limit: u64) {
-        let (before, is_alone) = (self.pages, end - first == 1);
-        if !is_alone {
+        if end - first > 1 {
+            self.scatter = self.scatter.saturating_sub((end - first) / BATCH_PAGES);
             self.note_readahead(first, end - first, limit);
-        }
-        for page in first..end.min(self.records.end()) {
-            let record = self.records.get(page);
-            self.remove(page);
-            if record.stamp != 0 {
-                // The fault on a remote page is noted next, and needs to know when it left.
-                let left = if record.entry.is_none() { record } else { Record::default() };
-                self.records.set(page, Record { has_faulted: is_alone, ..left });
+        } else if self.records.get(first).stamp != 0 {
+            self.scatter = SCATTER_MAX.min(self.scatter + 1);
+            if self.scatter > SCATTER_MAX / 2 {
+                self.policy.note_thrashing(clock::now());
             }
         }
-        self.admission.left(before - self.pages, 0);
+        // The record of a remote page stays: its fault is noted next, and needs to know when it left.
+        (first..end.min(self.records.end())).for_each(|page| self.remove(page));
     }
 
-    /// Grows for `pages` that return together from a lender that is slower than the tier. If it is faster, such pages bypass the
-    /// tier, and say nothing about its size. The first stands for all: neighbours mostly left together.
+    /// Grows for `pages` that return together over a slow link. On a fast one, such pages bypass the tier, and say nothing about its
+    /// size. The first stands for all: neighbours mostly left together.
     fn note_readahead(&mut self, first: u64, pages: u64, limit: u64) {
-        let Record { entry: None, stamp: stamp @ 1.., has_passed: false, .. } = self.records.get(first) else { return };
-        let saved_us = (self.admission.lender_us() - self.admission.tier_us()).max(0.0);
-        self.size.far_return(self.left.wrapping_sub(stamp).into(), pages as f64 * saved_us, self.ratio(), limit);
+        if let Record { entry: None, stamp: stamp @ 1.., has_passed: false } = self.records.get(first)
+            && self.policy.is_link_slow()
+        {
+            let age = self.left.wrapping_sub(stamp).into();
+            self.size.far_return(age, pages as f64 * SLOW_PAGE_US, self.ratio(), limit);
+        }
     }
 
     /// The program dropped pages `first..end`.
@@ -252,8 +253,7 @@ impl Tier {
         for page in first..end.min(self.records.end()) {
             self.remove(page);
             // How the old content was used says nothing about the next.
-            let record = self.records.get(page);
-            if record.stamp != 0 || record.has_faulted {
+            if self.records.get(page).stamp != 0 {
                 self.records.set(page, Record::default());
             }
         }
@@ -267,8 +267,9 @@ impl Tier {
 
     /// Gives unused memory back to the kernel, and tells the budget of the rest, and of the pages that are in use.
     pub fn charge(&mut self, budget: &Budget) {
-        self.memory.trim();
-        let pages = self.memory.resident_frames() + self.pages * RECORD_BYTES / PAGE_BYTES;
+        self.pages.trim(&self.records);
+        self.policy.expire();
+        let pages = self.pages.memory_pages() + self.pages() * RECORD_BYTES / PAGE_BYTES;
         let before = std::mem::replace(&mut self.charged, pages);
         if pages > before {
             budget.take_always(pages - before)
@@ -288,12 +289,11 @@ impl Tier {
     }
 
     /// A fault has waited for a page from a lender. If the page was not read `alone`, the size was adjusted when it arrived.
-    pub fn note_far_fault(&mut self, fault: &Fault, waited_us: u64, alone: bool, limit: u64) {
-        let (page, waited_us) = (fault.page, if alone { self.admission.faulted(fault.thread, waited_us) } else { 0 });
-        let Record { entry: None, stamp: stamp @ 1.., has_passed, has_faulted } = self.records.get(page) else {
+    pub fn note_far_fault(&mut self, page: u64, waited_us: u64, alone: bool, limit: u64) {
+        let Record { entry: None, stamp: stamp @ 1.., has_passed } = self.records.get(page) else {
             return;
         };
-        self.records.set(page, Record { has_faulted, ..Record::default() });
+        self.records.set(page, Record::default());
         if !alone {
             // The page arrived with its neighbours, usually in a scan. Keeping it would keep its block resident, and hide
             // the next scan from the eviction policy.
@@ -327,36 +327,29 @@ impl Tier {
         self.used_pages().saturating_sub(self.wanted_pages(limit))
     }
 
-    /// The oldest pages, by block: those that take `memory_pages`, or about `pages_max` of them. They count as the newest
-    /// afterwards, so that pages which cannot leave keep no others back.
+    /// The oldest pages, by ascending block: those that take `memory_pages`, or `pages_max` of them. They must be passed to
+    /// [`release`](Self::release).
     pub fn oldest(&mut self, memory_pages: u64, pages_max: u64) -> Vec<(u32, u64)> {
-        let (mut blocks, mut bytes, mut pages) = (Vec::new(), 0, 0);
-        for _ in 0..self.queue.len() {
-            if bytes >= memory_pages * PAGE_BYTES || pages >= pages_max {
-                break;
-            }
-            let Some(group) = self.queue.pop_front() else { break };
-            let bits = self.pages_of(group);
-            if bits != 0 {
-                let entries = bits_of(bits).filter_map(|index| self.entry(first_of(group.block) + u64::from(index)));
-                bytes += entries.map(|entry| u64::from(entry.len) + RECORD_BYTES).sum::<u64>();
-                pages += u64::from(bits.count_ones());
-                blocks.push((group.block, bits));
-                self.queue.push_back(group);
-            }
+        let (mut blocks, mut bytes, mut pages) = (BTreeMap::<u32, u64>::new(), 0, 0);
+        while bytes < memory_pages * PAGE_BYTES
+            && pages < pages_max
+            && let Some((page, entry)) = self.pages.pop_oldest(&self.records)
+        {
+            let (block, bit) = bit_of(page);
+            *blocks.entry(block).or_default() |= bit;
+            bytes += u64::from(entry.len) + RECORD_BYTES;
+            pages += 1;
         }
-        merged(blocks)
+        blocks.into_iter().collect()
     }
 
-    /// All changed pages, by block, ascending.
+    /// All changed pages, by ascending block.
     pub fn changed_blocks(&self) -> Vec<(u32, u64)> {
-        let blocks = merged(self.queue.iter().filter(|_| self.changed > 0).map(|group| (group.block, 0)).collect());
-        blocks.into_iter().map(|(block, _)| (block, self.changed_in(block))).filter(|(_, bits)| *bits != 0).collect()
+        self.changed.iter().map(|(block, pages)| (*block, *pages)).collect()
     }
 
-    /// The changed pages of a block.
-    pub fn changed_in(&self, block: u32) -> u64 {
-        self.bits_where(first_of(block), BLOCK_PAGES as u32, |_, entry| entry.is_changed)
+    fn changed_in(&self, block: u32) -> u64 {
+        self.changed.get(&block).copied().unwrap_or(0)
     }
 
     /// The changed ones among these pages are about to be written to their lenders. Returns them. Until
@@ -371,10 +364,15 @@ impl Tier {
 
     /// The lenders have pages `first..end` now. No page may have entered since they were copied.
     pub fn sent(&mut self, first: u64, end: u64) {
-        for page in first..end {
-            if self.entry(page).is_some_and(|entry| entry.is_changed) {
-                self.records.change(page, |entry| Entry { is_changed: false, ..entry });
-                self.changed -= 1;
+        blocks_of(first, end).for_each(|(block, pages)| self.forget_changes(block, pages));
+    }
+
+    fn forget_changes(&mut self, block: u32, pages: u64) {
+        if let Some(changed) = self.changed.get_mut(&block) {
+            self.changed_count -= u64::from((*changed & pages).count_ones());
+            *changed &= !pages;
+            if *changed == 0 {
+                self.changed.remove(&block);
             }
         }
     }
@@ -393,14 +391,16 @@ impl Tier {
         self.sending.clear();
     }
 
-    /// Removes those of these pages that their lenders have. Returns how many.
+    /// Removes those of these pages that their lenders have, and returns how many. The others count as the newest, so that they keep
+    /// no page back.
     pub fn release(&mut self, block: u32, pages: u64) -> u64 {
-        let unchanged = pages & self.bits_where(first_of(block), BLOCK_PAGES as u32, |_, entry| !entry.is_changed);
+        let changed = pages & self.changed_in(block);
+        bits_of(changed).for_each(|index| self.pages.requeue(first_of(block) + u64::from(index)));
+        let unchanged = pages & !changed & self.bits(first_of(block), BLOCK_PAGES as u32);
         for page in bits_of(unchanged).map(|index| first_of(block) + u64::from(index)) {
             self.remove(page);
             self.records.set(page, Record { stamp: self.left, ..Record::default() });
         }
-        self.admission.left(0, unchanged.count_ones().into());
         self.left = self.left.wrapping_add(unchanged.count_ones());
         unchanged.count_ones().into()
     }
@@ -412,53 +412,26 @@ impl Tier {
 
     fn wanted_pages(&self, limit: u64) -> u64 {
         // A tier at its ceiling would turn pages away, and keep older ones.
-        self.size.pages(limit).min(ceiling(limit) / 8 * 7)
+        let wanted = if self.policy.prefers_tier() { self.size.pages(limit) } else { self.policy.pages_max(limit) };
+        wanted.min(ceiling(limit) / 8 * 7)
     }
 
     /// How many pages it holds in the memory of one.
     fn ratio(&self) -> f64 {
-        self.pages as f64 / self.used_pages().max(1) as f64
+        self.pages() as f64 / self.used_pages().max(1) as f64
     }
 
     fn used_pages(&self) -> u64 {
-        self.memory.used_frames() + self.pages * RECORD_BYTES / PAGE_BYTES
-    }
-
-    fn entry(&self, page: u64) -> Option<Entry> {
-        self.records.get(page).entry
-    }
-
-    fn bits_where(&self, first: u64, count: u32, wanted: impl Fn(u64, Entry) -> bool) -> u64 {
-        let pages = (first..(first + u64::from(count)).min(self.records.end()))
-            .filter(|page| self.entry(*page).is_some_and(|entry| wanted(*page, entry)));
-        pages.fold(0, |bits, page| bits | 1 << (page - first))
-    }
-
-    /// The pages of a group that are still here.
-    fn pages_of(&self, group: Group) -> u64 {
-        self.bits_where(first_of(group.block), BLOCK_PAGES as u32, |page, _| {
-            self.records.get(page).stamp == group.stamp
-        })
-    }
-
-    fn enqueue(&mut self, group: Group) {
-        if self.queue.len() >= self.queue_groups_max {
-            let mut queue = std::mem::take(&mut self.queue);
-            queue.retain(|group| self.pages_of(*group) != 0);
-            self.queue_groups_max = QUEUE_GROUPS_MIN.max(2 * queue.len());
-            self.queue = queue;
-        }
-        self.queue.push_back(group);
+        self.pages.used_pages() + self.pages() * RECORD_BYTES / PAGE_BYTES
     }
 
     fn remove(&mut self, page: u64) {
-        let Some(Entry { slot, len, is_changed }) = self.entry(page) else { return };
-        if let Some(moved) = self.memory.remove(len.into(), slot) {
-            self.records.change(moved, |entry| Entry { slot, ..entry });
+        if let Some(entry) = self.records.entry(page) {
+            self.pages.remove(entry, &mut self.records);
+            self.records.set(page, Record::default());
+            let (block, bit) = bit_of(page);
+            self.forget_changes(block, bit);
         }
-        self.records.set(page, Record::default());
-        self.pages -= 1;
-        self.changed -= u64::from(is_changed);
     }
 }
 
@@ -467,11 +440,9 @@ fn ceiling(limit: u64) -> u64 {
     limit.saturating_sub((limit / UNCOMPRESSED_PART_MIN).max(UNCOMPRESSED_PAGES_MIN))
 }
 
-/// The same pages, ascending, with each block once.
-fn merged(mut blocks: Vec<(u32, u64)>) -> Vec<(u32, u64)> {
-    blocks.sort_unstable();
-    let merge = |same: &[(u32, u64)]| (same[0].0, same.iter().fold(0, |bits, (_, more)| bits | more));
-    blocks.chunk_by(|one, next| one.0 == next.0).map(merge).collect()
+/// The block of a page, and its bit there.
+fn bit_of(page: u64) -> (u32, u64) {
+    ((page / BLOCK_PAGES) as u32, 1 << (page % BLOCK_PAGES))
 }
 
 #[cfg(test)]
@@ -480,31 +451,49 @@ mod tests {
 
     const LIMIT: u64 = 4096;
 
+    fn tier(always_compresses: bool) -> Tier {
+        Tier::new(&IoOptions { compresses: true, always_compresses, ..IoOptions::default() })
+    }
+
+    #[test]
+    fn on_a_fast_link_only_pages_that_refault_one_by_one_are_compressed() {
+        let admits_after_refaults = |run: u64| {
+            let mut tier = tier(false);
+            (0..64).for_each(|block| tier.note_passed(block, u64::MAX));
+            (0..4096).step_by(run as usize).for_each(|page| tier.arrived(page, page + run, LIMIT));
+            tier.admit(RemoteCapacity::Ample).is_some()
+        };
+        assert_eq!([1, 64].map(admits_after_refaults), [true, false]);
+    }
+
+    #[test]
+    fn changed_page_that_could_not_be_sent_is_offered_again_after_the_others() {
+        let mut tier = tier(true);
+        tier.insert(0, (0..2).map(|index| (index, &[1; 100][..])), 0b01);
+        assert_eq!((tier.oldest(1, 1), tier.changed_blocks()), (vec![(0, 0b01)], vec![(0, 0b01)]));
+        assert_eq!(tier.release(0, 0b01), 0);
+        assert_eq!([tier.oldest(1, 1), tier.oldest(1, 1)], [[(0, 0b10)], [(0, 0b01)]]);
+    }
+
     /// The pages of a block that stay resident after it was evicted, and a fault fetched `pages` of it at once.
     fn in_use_after_refault(pages: u64) -> u64 {
-        let mut tier = Tier::new(false);
+        let mut tier = tier(true);
         tier.note_passed(0, u64::MAX);
         tier.arrived(0, pages, LIMIT);
-        let fault = Fault { page: 0, write: false, thread: 1, since: weft_sys::clock::now() };
-        tier.note_far_fault(&fault, 50, pages == 1, LIMIT);
+        tier.note_far_fault(0, 50, pages == 1, LIMIT);
         tier.in_use(0, LIMIT)
     }
 
     /// The size that a tier of this many blocks wants after many pages that bypassed it were needed again at once.
     fn wanted_after_refaults(blocks: u32) -> u64 {
-        let mut tier = Tier::new(false);
+        let mut tier = tier(true);
         for block in 1..=blocks {
-            tier.insert(block, (0..BLOCK_PAGES as u32).map(|index| (index, &[1; 2000][..])), 0);
+            tier.insert(block, (0..BLOCK_PAGES as usize).map(|index| (index, &[1; 2000][..])), 0);
         }
         for _ in 0..1000 {
             tier.note_passed(0, 1);
             tier.arrived(0, 1, LIMIT);
-            tier.note_far_fault(
-                &Fault { page: 0, write: false, thread: 1, since: weft_sys::clock::now() },
-                50,
-                true,
-                LIMIT,
-            );
+            tier.note_far_fault(0, 50, true, LIMIT);
         }
         tier.wanted_pages(LIMIT)
     }

@@ -13,7 +13,7 @@
 //!   the move would be missed.
 //! * What if that page is due to leave again at once? Not before its write has ended: a page is in staging once.
 //! * What if a flush sends the same page? Both send under one lock, so a page's writes reach its home in order.
-//! * Where do changed pages of a private window go? See [`crate::private_pages::space_on_lenders`].
+//! * Where do changed pages of a private window go? See [`crate::private_pages`].
 //! * What if a home node refuses its pages? They go back into the window, and the program may exceed its budget until
 //!   some can leave, up to what the machine can spare ([`crate::eviction::overflow`]). With an
 //!   [outage timeout](crate::Options::outage_timeout), it first waits for a home node that is only unreachable.
@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 
 use weft_page_io::spawn;
 use weft_page_removal::span_at;
+use weft_page_store::{BlockCompressor, RemoteCapacity};
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::page_bits::{bits_between, bridged, runs_of};
@@ -36,7 +37,7 @@ use weft_sys::lock::MutexExt;
 use weft_sys::{clock, cpu};
 
 use crate::error_messages::PagerError;
-use crate::eviction::entering::{Compression, Entering};
+use crate::eviction::entering::{Compression, compress_in_window, enter_tier};
 use crate::eviction::overflow::{Overflow, allowed_pages};
 use crate::eviction::pace::{AIM, Pace};
 use crate::eviction::workers::Workers;
@@ -75,7 +76,7 @@ pub(crate) struct Evictor {
     pub(super) writer: Workers<Write>,
     pub(super) compressors: Workers<Compression>,
     /// Buffers that are used again, so that eviction causes no page faults.
-    pub(super) spare_buffers: RefCell<Vec<Entering>>,
+    pub(super) spare_compressors: RefCell<Vec<BlockCompressor>>,
     pub(super) outgoing: RefCell<Outgoing>,
     /// When a home node last refused pages of the tier.
     pub(super) refused_at: Cell<Option<Instant>>,
@@ -93,7 +94,7 @@ impl Evictor {
             uses_tier: false,
             writer: Workers::new(),
             compressors: Workers::new(),
-            spare_buffers: RefCell::default(),
+            spare_compressors: RefCell::default(),
             outgoing: RefCell::default(),
             refused_at: Cell::new(None),
         }
@@ -207,12 +208,6 @@ impl Evictor {
         self.uses_tier && local.tier().is_some_and(|tier| tier.has_capacity(pending, local.budget.limit()))
     }
 
-    /// Whether compressing `pages` of a block costs less than leaving them to their lenders.
-    pub(super) fn tier_admits(&self, local: &LocalMemory, block: u32, pages: u64, changed: u64) -> bool {
-        let packs = self.target.mode() == RegionMode::Private && changed != 0;
-        local.tier().is_some_and(|mut tier| tier.admits(block, pages, changed, packs, local.budget.limit()))
-    }
-
     /// Tells the tier of pages that had to make room, and may have passed it by. Faults on them show that it is too large.
     pub(super) fn note_passed(&self, local: &LocalMemory, block: u32, pages: u64) {
         if let Some(mut tier) = local.tier().filter(|_| pages != 0 && self.uses_tier) {
@@ -241,11 +236,13 @@ impl Evictor {
                 continue;
             }
             let events = self.target.counters().events.get();
-            let enters = self.tier_has_capacity(local, 0) && self.tier_admits(local, block, pages, 0);
-            let mut entering = enters.then(|| self.spare_buffers.borrow_mut().pop().unwrap_or_default());
-            if let Some(entering) = &mut entering {
-                entering.read_from_window(&self.target, local, block, pages);
-            }
+            let fits = self.tier_has_capacity(local, 0);
+            let admission = local.tier().filter(|_| fits).and_then(|mut tier| tier.admit(RemoteCapacity::Ample));
+            let compressor = admission.map(|admission| {
+                let mut compressor = self.spare_compressors.borrow_mut().pop().unwrap_or_default();
+                compress_in_window(&self.target, local, (block, pages), &mut compressor, admission);
+                compressor
+            });
             let window = self.target.settled(|| self.target.addresses());
             // Each system call interrupts all CPUs that run the program, so one call also covers the missing pages in between.
             // It would remove the marks of lost pages.
@@ -267,11 +264,11 @@ impl Evictor {
                 }
             }
             // If the program has moved the window meanwhile, other memory may have been read.
-            if let Some(entering) = entering.as_ref().filter(|_| self.target.counters().events.get() == events) {
-                entering.insert(&self.target, local, block, pages, 0);
+            if let Some(compressor) = compressor.as_ref().filter(|_| self.target.counters().events.get() == events) {
+                enter_tier(&self.target, (block, pages), compressor, 0);
                 local.charge_tier();
             }
-            self.spare_buffers.borrow_mut().extend(entering);
+            self.spare_compressors.borrow_mut().extend(compressor);
             self.note_passed(local, block, pages);
         }
         later.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));

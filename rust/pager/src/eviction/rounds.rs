@@ -12,6 +12,7 @@ use std::cell::LazyCell;
 use std::io;
 use std::sync::Arc;
 
+use weft_page_store::RemoteCapacity;
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::first_of;
 use weft_paging::residency::BLOCK_PAGES;
@@ -37,8 +38,8 @@ struct Round<'a> {
     staging: &'a Arc<Staging>,
     /// Whether lenders take modified pages now.
     sends: bool,
-    /// Whether they are short of capacity, so that modified pages must be compressed, whatever that costs.
-    is_short_of_capacity: bool,
+    /// Unless it is ample, modified pages are compressed, whatever that costs.
+    capacity: RemoteCapacity,
     /// Whether modified pages may enter the compressed tier.
     compresses_changes: bool,
     /// Whether lenders may take them later, so that blocks with pages that stayed are tried again.
@@ -149,10 +150,12 @@ impl Evictor {
             round.taken += u64::from(left.pages.count_ones());
             staged.push(block);
             let pages = if round.compresses_changes { left.pages } else { left.pages & !left.changed };
-            let must = round.is_short_of_capacity && pages & left.changed != 0;
-            if fits && pages != 0 && (must || self.tier_admits(local, block, pages, left.changed)) {
-                let entering = self.spare_buffers.borrow_mut().pop().unwrap_or_default();
-                self.compressors.post(Compression::new(entering, round.staging, left, pages, !round.sends));
+            let capacity = if pages & left.changed == 0 { RemoteCapacity::Ample } else { round.capacity };
+            let admission = local.tier().filter(|_| fits && pages != 0).and_then(|mut tier| tier.admit(capacity));
+            if let Some(admission) = admission {
+                let compressor = self.spare_compressors.borrow_mut().pop().unwrap_or_default();
+                let staging = Arc::clone(round.staging);
+                self.compressors.post(Compression { compressor, staging, from: left, pages, admission });
                 if compressing > 0 {
                     self.compressors.wake();
                 }
@@ -170,8 +173,8 @@ impl Evictor {
         let local = round.local;
         while let Some(compression) = self.compressors.collect() {
             let kept = compression.store(&self.target, local);
-            let (entering, mut left) = compression.into_parts();
-            self.spare_buffers.borrow_mut().push(entering);
+            let mut left = compression.from;
+            self.spare_compressors.borrow_mut().push(compression.compressor);
             left.changed &= !kept;
             if let Some(mut tier) = local.tier().filter(|_| !round.sends) {
                 tier.incompressible().add(left.block, left.changed, clock::now());
@@ -228,7 +231,11 @@ impl<'a> Round<'a> {
             local,
             staging,
             sends,
-            is_short_of_capacity: !sends || sink.and_then(Sink::refusal).is_some(),
+            capacity: match sink.and_then(Sink::refusal) {
+                _ if !sends => RemoteCapacity::Full,
+                Some(_) => RemoteCapacity::Scarce,
+                None => RemoteCapacity::Ample,
+            },
             compresses_changes: sink.is_some() && local.tier().is_some_and(|tier| tier.takes_changes()),
             retries: sink.is_some(),
             later: Vec::new(),

@@ -2,11 +2,10 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
-use weft_page_io::BlockingReader;
-use weft_page_io::page_source::{PageChannel, PageRead};
+use weft_page_store::RemoteCapacity;
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
@@ -14,7 +13,6 @@ use weft_sys::lock::MutexExt;
 
 use crate::compressed::tier::Tier;
 use crate::eviction::evictor::Evictor;
-use crate::private_pages::repacking::Repacked;
 use crate::private_pages::sink::Sink;
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 use crate::window::local_memory::LocalMemory;
@@ -42,17 +40,19 @@ impl Evictor {
 
     /// Frees capacity on the lenders by compressing pages there, if it runs out. Returns whether there was work to do.
     pub(super) fn repack(&self, local: &LocalMemory) -> bool {
-        if self.refused_at.get().is_some_and(|refused| clock::since(refused) < WRITE_BACK_PAUSE)
-            || local.compressed.is_none()
-        {
+        let is_paused = self.refused_at.get().is_some_and(|refused| clock::since(refused) < WRITE_BACK_PAUSE);
+        let Some(admission) = local.tier().filter(|_| !is_paused).map(|tier| tier.admission(RemoteCapacity::Scarce))
+        else {
             return false;
-        }
+        };
         let mut sink = local.before_flush(|| self.sink.lock_unpoisoned());
         let deadline = clock::now() + self.target.fault_deadline();
-        sink.as_mut().map_or(Some(false), |sink| sink.repack(self, deadline)).unwrap_or_else(|| {
-            self.refused_at.set(Some(clock::now()));
-            false
-        })
+        sink.as_mut()
+            .map_or(Some(false), |sink| sink.repack(admission, self.target.dialers(), deadline))
+            .unwrap_or_else(|| {
+                self.refused_at.set(Some(clock::now()));
+                false
+            })
     }
 
     /// Sends the compressed pages of `first..end` home, and returns how many left.
@@ -97,16 +97,5 @@ impl Evictor {
         });
         self.refused_at.set((!errors.is_empty()).then(clock::now));
         arrived
-    }
-}
-
-impl Repacked for Evictor {
-    fn read(&self, channel: Box<dyn PageChannel>, reads: Vec<PageRead>) -> bool {
-        let reader = BlockingReader::with_dialers(channel, Some(Arc::clone(self.target.dialers())));
-        reader.is_ok_and(|reader| reader.read_all(reads))
-    }
-
-    fn invalidate(&self, pages: Vec<Range<u64>>) {
-        self.target.forget_homes(pages);
     }
 }

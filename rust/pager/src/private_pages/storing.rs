@@ -1,72 +1,102 @@
-//! Stores the changed pages of a private window that leave local memory.
+//! Stores the changed pages of a private window that are evicted.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use weft_page_io::FetchError;
+use weft_page_io::codec::decompress_own;
 use weft_page_io::page_source::{PAGE, PageSink};
+use weft_page_store::{Write, checksum};
 use weft_paging::PAGE_BYTES;
+use weft_paging::sectors::Sector;
+use weft_paging::slots::Location;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
-use crate::private_pages::packed_slots::Packed;
-use crate::private_pages::space_on_lenders::PrivatePages;
+use crate::page_hash::checksum_of;
+use crate::private_pages::capacity::PrivatePages;
+use crate::private_pages::page_table::PageTable;
 
-/// Stores changed pages in places, for the window's evictor.
+/// Stores changed pages in temporary regions, for the window's evictor. All pages of a write arrive, or none has a slot.
 pub struct PrivateSink(pub Arc<PrivatePages>);
+
+/// A page of a write.
+struct Member {
+    page: u64,
+    checksum: u64,
+    /// Where its bytes are in the content of the write.
+    offset: usize,
+    len: usize,
+}
 
 impl PrivateSink {
     /// A write follows. Pages that the program drops from now on must not be found with its content.
     pub fn expect_write(&self) {
-        self.0.slots.lock_unpoisoned().begin_write();
+        self.0.table().begin_write();
     }
 
-    /// Writes pages that are compressed already, each with its number. All of them arrive, or none.
+    /// Writes pages that are compressed already, each with its number.
     pub(crate) fn write_compressed(&self, pages: &[(u64, &[u8])], deadline: Instant) -> Result<(), Vec<FetchError>> {
-        let mut packed = self.0.packing.lock_unpoisoned();
-        packed.clear();
-        pages.iter().for_each(|(page, compressed)| packed.push(*page, compressed));
-        let members: Vec<_> = packed.members().collect();
-        self.0.store(&members, true, |stored| self.write_packed(&packed, stored, deadline))
-    }
-
-    /// Writes uncompressed pages to where they are `stored`.
-    fn write_uncompressed(
-        &self,
-        writes: &[(u64, Span)],
-        stored: &[(usize, u64)],
-        deadline: Instant,
-    ) -> Result<(), Vec<FetchError>> {
-        self.write_slots(runs_of(writes.iter().map(|(_, span)| *span), stored), deadline)
-    }
-
-    /// Writes packed slots to where they are `stored`.
-    pub(super) fn write_packed(
-        &self,
-        packed: &Packed,
-        stored: &[(usize, u64)],
-        deadline: Instant,
-    ) -> Result<(), Vec<FetchError>> {
-        self.write_slots(runs_of([Span::of_const(packed.bytes())].into_iter(), stored), deadline)
-    }
-
-    fn write_slots(&self, mut runs: Vec<(usize, u64, Span)>, deadline: Instant) -> Result<(), Vec<FetchError>> {
-        runs.sort_by_key(|(place, ..)| *place);
-        let mut result = Ok(());
-        for group in runs.chunk_by(|one, next| one.0 == next.0) {
-            let sink = self.0.sink_to(group[0].0);
-            let writes: Vec<_> = group.iter().map(|(_, offset, content)| (*offset, *content)).collect();
-            result = result.and(sink.lock_unpoisoned().write(&writes, deadline));
+        let (mut buffer, mut content) = (self.0.buffer.lock_unpoisoned(), [0; PAGE]);
+        buffer.clear();
+        let mut members = Vec::new();
+        for &(page, bytes) in pages {
+            decompress_own(bytes, &mut content);
+            members.push(Member { page, checksum: checksum(&content), offset: buffer.push(bytes), len: bytes.len() });
         }
+        buffer.pad();
+        self.store(&[Span::of_const(buffer.bytes())], &members, deadline)
+    }
+
+    fn store(&self, contents: &[Span], members: &[Member], deadline: Instant) -> Result<(), Vec<FetchError>> {
+        let mut table = self.0.table();
+        table.begin_write();
+        // Until the write has ended, no fetch of these pages is installed.
+        members.iter().for_each(|member| table.remove(member.page));
+        drop(table);
+        let result = self.write_sectors(contents, deadline, |table, sectors| {
+            for &Member { page, checksum, offset, len } in members {
+                table.insert(page, checksum, Location::within(sectors, offset, len));
+            }
+        });
+        self.0.table().end_write();
+        result
+    }
+
+    /// Writes `contents` to free sectors. If all of it arrives, `record` takes references to those that it wants to keep.
+    pub(super) fn write_sectors(
+        &self,
+        contents: &[Span],
+        deadline: Instant,
+        record: impl FnOnce(&mut PageTable, &[Sector]),
+    ) -> Result<(), Vec<FetchError>> {
+        let mut write = Write::default();
+        let Some(sectors) = write.add(contents, &mut self.0.table().regions, 0) else {
+            let detail = "the remote memory of this window is full".to_owned();
+            return Err(vec![FetchError { node: "here".to_owned(), code: "internal", detail, temporary: true }]);
+        };
+        let result = write.perform(|| deadline).map_err(|(_, errors)| errors);
+        let mut table = self.0.table();
+        if result.is_ok() {
+            record(&mut table, &sectors);
+        }
+        sectors.into_iter().for_each(|sector| table.regions.sectors.release(sector));
         result
     }
 }
 
 impl PageSink for PrivateSink {
+    /// The content must not change meanwhile.
     fn write(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
-        let pages = pages_in(writes);
-        let members: Vec<_> = pages.chunks(1).collect();
-        self.0.store(&members, false, |stored| self.write_uncompressed(writes, stored, deadline))
+        let mut members = Vec::new();
+        for (offset, span) in writes {
+            for index in 0..span.len() / PAGE {
+                let page = offset / PAGE_BYTES + index as u64;
+                let checksum = checksum_of(span.part(index * PAGE, PAGE).expect("whole pages"));
+                members.push(Member { page, checksum, offset: members.len() * PAGE, len: PAGE });
+            }
+        }
+        self.store(&writes.iter().map(|(_, span)| *span).collect::<Vec<_>>(), &members, deadline)
     }
 
     fn write_unflushed(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
@@ -76,26 +106,4 @@ impl PageSink for PrivateSink {
     fn commit(&mut self, _deadline: Instant) -> Result<(), Vec<FetchError>> {
         Ok(())
     }
-}
-
-/// The pages that these writes cover, in their order.
-fn pages_in(writes: &[(u64, Span)]) -> Vec<u64> {
-    writes.iter().flat_map(|(offset, span)| (offset / PAGE_BYTES..).take(span.len() / PAGE)).collect()
-}
-
-/// Splits contents into runs of slots that are stored one after the other: the place, the offset there, and the content.
-/// `stored` has the place of each slot, and its number there.
-fn runs_of(contents: impl Iterator<Item = Span>, mut stored: &[(usize, u64)]) -> Vec<(usize, u64, Span)> {
-    let mut runs = Vec::new();
-    for span in contents {
-        let (pages, rest) = stored.split_at(span.len() / PAGE);
-        let mut done = 0;
-        for run in pages.chunk_by(|one, next| (one.0, one.1 + 1) == *next) {
-            let content = span.part(done * PAGE, run.len() * PAGE).expect("whole pages");
-            runs.push((run[0].0, run[0].1 * PAGE_BYTES, content));
-            done += run.len();
-        }
-        stored = rest;
-    }
-    runs
 }

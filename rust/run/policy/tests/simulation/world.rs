@@ -157,7 +157,7 @@ impl World {
         let (load, mut content) = (self.loads.remove(position), [0; 64]);
         self.unblock(load.space, load.pages.block);
         for index in load.pages.indices() {
-            content[index] = self.lender[&sector_of(self.job.slots.location(load.slot(index)))];
+            content[index] = self.lender[&self.job.slots.location(load.slot(index)).sector()];
         }
         self.install(load.space, self.job.installable(&load), |index| content[index]);
         self.job.end_load(load);
@@ -217,14 +217,9 @@ impl World {
 
     pub fn reclaim(&mut self) {
         self.job.slots.sweep();
-        while let Some(sector) = self.job.slots.reclaim().map(sector_of) {
+        while let Some(sector) = self.job.slots.reclaim().map(Location::sector) {
             self.lender.remove(&sector).unwrap();
             self.sectors.release(sector);
         }
     }
-}
-
-fn sector_of(location: Location) -> Sector {
-    let Location::Remote { sector, .. } = location else { panic!("the model has only lenders") };
-    sector
 }

@@ -219,9 +219,11 @@ impl Pager {
                 self.loads.repacked = (SpaceId(id.0 + 1), 0);
                 continue;
             };
-            let is_uncompressed =
-                |location| matches!(location, Location::Remote { len, .. } if usize::from(len) == PAGE);
-            let uncompressed = self.stored_at(id, pages.and(!self.job.space(id).loading(pages.block)), is_uncompressed);
+            let uncompressed = self.stored_at(
+                id,
+                pages.and(!self.job.space(id).loading(pages.block)),
+                Location::is_uncompressed_remote,
+            );
             if !self.request(id, uncompressed, Purpose::Repack) {
                 return;
             }

@@ -123,7 +123,7 @@ impl Pager {
         let address = SocketAddrUnix::try_from(getsockname(&listeners[0])?)?;
         let moves = EvictionMethod::of_this_machine() == EvictionMethod::Move;
         let storage = Storage::new(settings.remote_bytes > 0, settings.shards, &options, reactor.waker())?;
-        let reads = Reads::new(options.buffer_bytes, settings.shards, storage.hasher, reactor.waker())?;
+        let reads = Reads::new(options.buffer_bytes, settings.shards, reactor.waker())?;
         let mut shards = ForkJoin::default();
         while shards.thread_count() < settings.shards {
             shards.add(|body| weft_page_io::spawn("weft-shard", body)).map_err(io::Error::other)?;

@@ -1,6 +1,6 @@
 //! Gives slots to the pages that an agent has removed. The shards compute checksums and compress.
 
-use weft_page_store::{BlockCompressor, Hasher};
+use weft_page_store::{BlockCompressor, checksum};
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::runs_of;
 use weft_paging::slots::SlotId;
@@ -23,10 +23,10 @@ struct Removed<'a> {
 }
 
 impl Removed<'_> {
-    fn hash(&mut self, hasher: Hasher) {
+    fn hash(&mut self) {
         for index in self.pages.indices().filter(|index| self.content[*index] != [0; PAGE]) {
             self.filled.bits |= 1 << index;
-            self.checksums[index] = hasher.checksum(&self.content[index]);
+            self.checksums[index] = checksum(&self.content[index]);
         }
     }
 
@@ -67,8 +67,8 @@ impl Pager {
             });
         }
         // Under thrashing, pages enter the tier even if lenders have their content.
-        let (hasher, admission, wants_clean) = (storage.hasher, storage.admission(), storage.policy.is_thrashing());
-        shards.for_each(&mut blocks, |block| block.hash(hasher));
+        let (admission, wants_clean) = (storage.admission(), storage.policy.is_thrashing());
+        shards.for_each(&mut blocks, |block| block.hash());
         blocks.iter_mut().for_each(|block| block.slots = job.find_copies(id, block.filled, &block.checksums));
         shards.for_each(&mut blocks, |block| {
             let wanted = if wants_clean { block.filled } else { block.dirty() };

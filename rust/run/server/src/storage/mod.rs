@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 use weft_page_io::IoOptions;
-use weft_page_store::{Admission, Entry, Hasher, Regions, RemoteCapacity, Tier, TierPolicy, expand, slot_of};
+use weft_page_store::{Admission, Entry, Regions, RemoteCapacity, Tier, TierPolicy, expand, slot_of};
 use weft_paging::slots::{Location, SlotId, Slots};
 use weft_run_policy::Job;
 use weft_sys::memory::PAGE_BYTES as PAGE;
@@ -23,7 +23,6 @@ use writeback::Writeback;
 pub struct Storage {
     pub tier: Tier,
     pub policy: TierPolicy,
-    pub hasher: Hasher,
     regions: Regions,
     /// By the number of the region.
     leases: BTreeMap<usize, Lease>,
@@ -37,7 +36,6 @@ impl Storage {
         Ok(Self {
             tier: Tier::default(),
             policy: TierPolicy::new(options),
-            hasher: Hasher::new()?,
             regions: Regions::default(),
             leases: BTreeMap::new(),
             writeback: Writeback::new(shards, options, waker)?,

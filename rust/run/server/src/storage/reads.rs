@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::time::{Duration, Instant};
 
 use weft_page_io::{Dialing, Reactor};
-use weft_page_store::{Hasher, Reader};
+use weft_page_store::Reader;
 use weft_paging::PAGE_BYTES;
 use weft_paging::holes::Holes;
 use weft_paging::slots::{SlotId, Slots};
@@ -59,18 +59,18 @@ pub struct Reads {
 
 impl Reads {
     /// With `buffer_bytes` for each shard. Their threads call `waker` when a read has ended.
-    pub fn new(buffer_bytes: u64, shards: usize, hasher: Hasher, waker: &Arc<Waker>) -> io::Result<Self> {
+    pub fn new(buffer_bytes: u64, shards: usize, waker: &Arc<Waker>) -> io::Result<Self> {
         let (memory, (done, ended)) = (Arc::new(Mapping::anonymous(shards * buffer_bytes as usize, true)?), channel());
         let start = |_| {
             let (done, waker) = (done.clone(), Arc::clone(waker));
-            ReaderThread::start(hasher, Arc::clone(&memory), move |read| {
+            ReaderThread::start(Arc::clone(&memory), move |read| {
                 let _ = done.send(read);
                 waker.wake();
             })
         };
         let shards = (0..shards).filter(|_| shards > 1).map(start).collect::<io::Result<_>>()?;
         let (free, free_bytes) = (Holes::new(memory.len() as u64, 0), memory.len());
-        Ok(Self { own: Reader::new(hasher), shards, ended, memory, free, free_bytes })
+        Ok(Self { own: Reader::default(), shards, ended, memory, free, free_bytes })
     }
 
     /// A buffer for so many pages. A quarter of the memory is kept for demand reads.
@@ -119,11 +119,11 @@ fn submit(reader: &mut Reader<Request>, read: Read) {
 struct ReaderThread(Sender<Read>, Arc<Waker>);
 
 impl ReaderThread {
-    fn start(hasher: Hasher, buffers: Arc<Mapping>, deliver: impl Fn(Read) + Send + 'static) -> io::Result<Self> {
+    fn start(buffers: Arc<Mapping>, deliver: impl Fn(Read) + Send + 'static) -> io::Result<Self> {
         let ((reads, queue), waker) = (channel(), Arc::new(Waker::new()?));
         let reactor = Reactor::new(Arc::clone(&waker), Dialing::Threads)?;
         let run = move || {
-            serve(Reader::new(hasher), reactor, &queue, deliver);
+            serve(Reader::default(), reactor, &queue, deliver);
             drop(buffers);
         };
         weft_page_io::spawn("weft-reader", run).map_err(io::Error::other)?;
