@@ -20,9 +20,9 @@ from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S
 from tests.process.releases import package_of
 from weft import config
-from weft.api.server.local_user import is_own_user
 from weft.config.encryption import restored_on_failure
 from weft.model.grant import http_token
+from weft.runtime.local_user import is_own_user
 
 pytestmark = pytest.mark.process
 

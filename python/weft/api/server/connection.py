@@ -25,10 +25,10 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from weft.api.errors import Family, envelope, status_of
 from weft.api.server.asgi import HEAD_BYTES, IS_OWN_USER
 from weft.api.server.held_bytes import SMALL_BYTES_MAX, HeldBytes
-from weft.api.server.local_user import is_own_user
 from weft.api.server.tls_layer import HANDSHAKE_RECORD, TlsLayer
 from weft.model.constants import KIB, REQUEST_MS_MAX
 from weft.model.errors import HeadTooLarge, TimedOut, Unavailable, WeftError
+from weft.runtime.local_user import is_own_user
 
 HEAD_BYTES_MAX: Final = 64 * KIB
 """The largest head of a request: its first line and its headers. Most servers accept less. `api/route.py`
