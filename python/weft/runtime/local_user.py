@@ -35,6 +35,16 @@ def is_own_user(client: Address, server: Address) -> bool:
         return False
 
 
+def is_own_listener(client: Address, server: Address) -> bool:
+    """Whether this process's user or root serves the client's connection. False if the kernel does not tell."""
+    own = (0, os.geteuid())
+    try:
+        # A connection has no owner until it is accepted. Its listener may have been replaced since.
+        return _owner(server, (server[0], 0)) in own and _owner(server, client) in (None, *own)
+    except OSError:
+        return False
+
+
 def _owner(client: Address, server: Address) -> int | None:
     family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
     ends = _ENDS.pack(client[1], server[1], socket.inet_pton(family, client[0]), socket.inet_pton(family, server[0]))

@@ -3,6 +3,9 @@
 Every answer says whether the cluster is encrypted. A client that does not know yet asks without its token first, unless
 the coordinator is on this machine. Any answer can turn encryption on. Only one that came through TLS, from a holder of
 the secret, can turn it off again, so nothing on the network can downgrade a client.
+
+Any user can listen on a free port of this machine. So on loopback, a token that is derived from the secret goes only to
+a listener of this user or root, or through TLS that the secret verifies.
 """
 
 import os
@@ -51,6 +54,9 @@ class CoordinatorEncryption:
         self._is_https = url.lower().startswith("https://")
         self._is_own = self._keyring is not None or config.is_secret_given(self._env)
         """Whether the secret is this coordinator's for certain, and not that of another cluster of this machine."""
+        self._is_unguarded = self._given is False and config.is_secret_given(self._env)
+        self.foreign_urls = set[str]()
+        """Loopback URLs at which neither this user nor root was found to listen."""
         self._can_verify = self._is_prepared = False
         self._is_on = self._given
 
@@ -91,6 +97,20 @@ class CoordinatorEncryption:
             self._is_local and not self._is_own and config.is_loopback(urlsplit(request.at or self._url).hostname or "")
         )
         return request, keyring.trusted if self._can_verify and not may_be_other else ()
+
+    def guards(self, request: Request) -> bool:
+        """Whether an authorized request takes the secret's token to a port that another local user may hold."""
+        return (
+            request.headers.get("authorization") in self._derived_headers
+            and not self._is_unguarded
+            and config.is_loopback(urlsplit(request.at or self._url).hostname or "")
+        )
+
+    def trusted(self) -> tuple[bytes, ...]:
+        """The secrets that verify this cluster's coordinators. Call it only for a request that it `guards`."""
+        keyring = None if self._keyring is None else self._keyring()
+        assert keyring is not None, "the request's token was derived from it"
+        return keyring.trusted
 
     def context(self, trusted: tuple[bytes, ...]) -> ssl.SSLContext:
         """That TLS. A client without the secret cannot verify the coordinator; it is only safe from eavesdroppers."""

@@ -6,7 +6,7 @@ import ssl
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
@@ -25,6 +25,8 @@ from weft.model.url_redaction import redact
 from weft.runtime.http_transport import UNCOMPRESSED, headers_of, refuse_compressed, send_bounded, transport_failure
 from weft.runtime.https import causes_of, common_authorities
 from weft.runtime.httpx_import import httpx
+from weft.runtime.local_user import is_own_listener
+from weft.runtime.native_core import has_core
 
 # Most programs have no event loop, and start sooner without asyncio.
 if TYPE_CHECKING:
@@ -46,6 +48,12 @@ class _Security(NamedTuple):
 
     kind: Literal["plain", "https", "cluster"]
     trusted: tuple[bytes, ...] = ()
+    listener: Literal["any", "own", "foreign"] = "any"
+    """Each new connection of the pool for "own" is checked. For a "foreign" listener, TLS is used in any case."""
+
+
+class _ForeignListenerError(Exception):
+    """A new connection leads to another user, and nothing was sent on it."""
 
 
 class _ThreadState(threading.local):
@@ -83,12 +91,22 @@ class SyncHttpxHttp:
         """Send the request and read the whole answer."""
         with self._failover.route(request) as routed:
             self._probe(routed, timeout_s)
-            return self._failover.accept(routed, self._send(routed, timeout_s))
+            try:
+                response = self._send(routed, timeout_s)
+            except _ForeignListenerError:
+                _require_proof(routed.at or self._url, self._encryption)
+                response = self._send(routed, timeout_s)
+            return self._failover.accept(routed, response)
 
     @contextmanager
     def stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
         """Send the request and yield the answer as it arrives."""
-        with self._failover.route(request) as routed, self._stream(routed, quiet_s) as answer:
+        with self._failover.route(request) as routed, ExitStack() as stack:
+            try:
+                answer = stack.enter_context(self._stream(routed, quiet_s))
+            except _ForeignListenerError:
+                _require_proof(routed.at or self._url, self._encryption)
+                answer = stack.enter_context(self._stream(routed, quiet_s))
             self._failover.learn(routed, answer.status, answer.headers)
             yield answer
 
@@ -158,7 +176,7 @@ class SyncHttpxHttp:
         return httpx.Client(
             base_url=_split_login(self._url)[0],
             transport=self._transport,
-            event_hooks={"response": [refuse_compressed]},
+            event_hooks={"request": [_guard] if security.listener == "own" else [], "response": [refuse_compressed]},
             **_settings(security, self._encryption),
         )
 
@@ -192,13 +210,23 @@ class AsyncHttpxHttp:
         """Send the request and read the whole answer."""
         with self._failover.route(request) as routed:
             await self._probe(routed, timeout_s)
-            return self._failover.accept(routed, await self._send(routed, timeout_s))
+            try:
+                response = await self._send(routed, timeout_s)
+            except _ForeignListenerError:
+                _require_proof(routed.at or self._url, self._encryption)
+                response = await self._send(routed, timeout_s)
+            return self._failover.accept(routed, response)
 
     @asynccontextmanager
     async def stream(self, request: Request, quiet_s: float) -> AsyncIterator[AsyncStreamed]:
         """Send the request and yield the answer as it arrives."""
         with self._failover.route(request) as routed:
-            async with self._stream(routed, quiet_s) as answer:
+            async with AsyncExitStack() as stack:
+                try:
+                    answer = await stack.enter_async_context(self._stream(routed, quiet_s))
+                except _ForeignListenerError:
+                    _require_proof(routed.at or self._url, self._encryption)
+                    answer = await stack.enter_async_context(self._stream(routed, quiet_s))
                 self._failover.learn(routed, answer.status, answer.headers)
                 yield answer
 
@@ -247,7 +275,8 @@ class AsyncHttpxHttp:
 
         pools = self._pools.setdefault(asyncio.get_running_loop(), {})
         if security not in pools:
-            settings = _settings(security, self._encryption) | {"event_hooks": {"response": [_refuse_compressed]}}
+            hooks = {"request": [_guard_async] if security.listener == "own" else [], "response": [_refuse_compressed]}
+            settings = _settings(security, self._encryption) | {"event_hooks": hooks}
             connect = partial(
                 httpx.AsyncClient, base_url=_split_login(self._url)[0], transport=self._transport, **settings
             )
@@ -263,6 +292,51 @@ class _Attempt:
 
 async def _refuse_compressed(response: httpx.Response) -> None:
     refuse_compressed(response)
+
+
+def _guard(request: httpx.Request) -> None:
+    """Have the request raise `_ForeignListenerError` if it opens a connection to another user."""
+
+    def check(event: str, facts: dict[str, Any]) -> None:
+        if _has_reached_other_user(event, facts):
+            facts["return_value"].close()
+            raise _ForeignListenerError
+
+    request.extensions["trace"] = check
+
+
+async def _guard_async(request: httpx.Request) -> None:
+    async def check(event: str, facts: dict[str, Any]) -> None:
+        if _has_reached_other_user(event, facts):
+            await facts["return_value"].aclose()
+            raise _ForeignListenerError
+
+    request.extensions["trace"] = check
+
+
+def _has_reached_other_user(event: str, facts: dict[str, Any]) -> bool:
+    """Judge an event of httpcore's `trace` extension."""
+    if event != "connection.connect_tcp.complete":
+        return False
+    with suppress(OSError):  # The connection may have been reset already.
+        client, server = map(facts["return_value"].get_extra_info, ("client_addr", "server_addr"))
+        return not (client and server and is_own_listener(client[:2], server[:2]))
+    return True
+
+
+def _require_proof(url: str, encryption: CoordinatorEncryption) -> None:
+    """From now on, reach this URL through verified TLS. Raises Unreachable without the Rust core, which that needs."""
+    if not has_core():
+        raise _unproven(redact(url), "verifying it needs the Rust core") from None
+    encryption.foreign_urls.add(url)
+
+
+def _unproven(url: str, why: str) -> Unreachable:
+    return Unreachable(
+        f"the token was not sent to {url}: its listener is not known to be this user's or root's, and {why}. Stop "
+        "that program, or set WEFT_COORDINATOR; if you trust it, set WEFT_SECRET and WEFT_ENCRYPTION=off",
+        url=url,
+    )
 
 
 def _disconnect(answer: httpx.Response) -> None:
@@ -294,7 +368,7 @@ def _map_errors(url: str, request: Request, timeout_s: float, security: _Securit
             # The caller's own error while it reads the answer, as from a full disk.
             raise
         shown = redact(request.at or url)
-        if security.kind == "cluster" and (refusal := _cluster_tls_failure(error, shown)) is not None:
+        if security.kind == "cluster" and (refusal := _cluster_tls_failure(error, shown, security)) is not None:
             raise refusal from error
         raise _failure(error, request, shown, timeout_s) from error
 
@@ -344,9 +418,15 @@ def _as_https(url: str) -> str:
 
 def _secured(url: str, request: Request, encryption: CoordinatorEncryption) -> tuple[Request, _Security]:
     request, trusted = encryption.authorize(request)
-    if (request.at or url).lower().startswith("https://"):
+    url = request.at or url
+    if url.lower().startswith("https://"):
         return request, _Security("https")
-    return request, _Security("cluster", trusted) if encryption.wraps(request.at or url) else _Security("plain")
+    security = _Security("cluster", trusted) if encryption.wraps(url) else _Security("plain")
+    if security.trusted or not encryption.guards(request):
+        return request, security
+    if url in encryption.foreign_urls:
+        return request, _Security("cluster", encryption.trusted(), "foreign")
+    return request, security._replace(listener="own")
 
 
 def _settings(security: _Security, encryption: CoordinatorEncryption) -> dict[str, Any]:
@@ -404,7 +484,7 @@ def _failure(error: Exception, request: Request, url: str, timeout_s: float) -> 
     )
 
 
-def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
+def _cluster_tls_failure(error: BaseException, url: str, security: _Security) -> WeftError | None:
     """The exception if the peer is not a coordinator of this encrypted cluster. Nothing was sent to it."""
     for one in causes_of(error):
         if isinstance(one, ssl.SSLCertVerificationError) and one.verify_code == _NOT_YET_VALID:
@@ -415,6 +495,8 @@ def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
                 "Quotes around WEFT_SECRET are part of the secret. After a rotation, pass it to `weft secret set` here"
             )
         if isinstance(one, ssl.SSLError) and one.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+            if security.listener == "foreign":
+                return _unproven(url, "it does not accept TLS")
             return Unreachable(
                 f"the cluster is encrypted, and {url} does not accept TLS; upgrade the coordinator, or give a proxy "
                 "in front of it an https:// address; WEFT_ENCRYPTION=off sends requests unencrypted",
