@@ -101,3 +101,13 @@ def test_limited_warning_says_how_many_were_left_out() -> None:
     lines = [json.loads(line) for line in stream.getvalue().splitlines()]
     assert len(lines) == REPEATED_MAX + 1
     assert lines[-1]["left_out"] == 5
+
+
+def test_repeated_warning_of_a_library_is_limited() -> None:
+    stream = io.StringIO()
+    logger = logging.Logger("library")
+    logger.addHandler(LogBridge(Log(stream, lambda: 0)))
+    for number in range(REPEATED_MAX + 5):
+        logger.warning("invalid request %d", number)
+    logger.warning("something else")
+    assert len(stream.getvalue().splitlines()) == REPEATED_MAX + 1

@@ -171,18 +171,18 @@ class Log:
         """Log a problem after which the process goes on."""
         self._write("warning", what, fields)
 
-    def limited_warning(self, what: str, **fields: Any) -> None:
+    def limited_warning(self, what: str, *, counted_as: str | None = None, **fields: Any) -> None:
         """Log a problem that any client can cause, but not more than `REPEATED_MAX` times a minute.
 
-        The first line of a later minute says how many were left out.
+        The first line of a later minute says how many were left out. A message that varies needs a fixed `counted_as`.
         """
-        minute = self._now_ms() // 60_000
-        logged_in, count = self._repeated.get(what, (minute, 0))
+        minute, kind = self._now_ms() // 60_000, counted_as or what
+        logged_in, count = self._repeated.get(kind, (minute, 0))
         if logged_in != minute:
             if count > REPEATED_MAX:
                 fields["left_out"] = count - REPEATED_MAX
             count = 0
-        self._repeated[what] = (minute, count + 1)
+        self._repeated[kind] = (minute, count + 1)
         if count < REPEATED_MAX:
             self.warning(what, **fields)
 
@@ -199,7 +199,7 @@ class Log:
 
 
 class LogBridge(logging.Handler):
-    """Passes log records of libraries that use `logging` to the structured log."""
+    """Passes log records of libraries that use `logging` to the structured log. Clients can cause their warnings."""
 
     def __init__(self, log: Log) -> None:
         super().__init__(logging.WARNING)
@@ -211,4 +211,5 @@ class LogBridge(logging.Handler):
         if record.levelno >= logging.ERROR:
             self._log.error(record.getMessage(), error, logger=record.name)
         else:
-            self._log.warning(record.getMessage(), logger=record.name)
+            place = f"{record.pathname}:{record.lineno}"
+            self._log.limited_warning(record.getMessage(), counted_as=place, logger=record.name)

@@ -218,7 +218,7 @@ class _Application:
             )
         # The component that is unavailable has logged that once. It is not logged again for every request.
         if status >= 500 and not isinstance(error, Unavailable):
-            self._log.warning(error.message, code=error.code, **about)
+            self._log.limited_warning(error.message, counted_as=error.code, code=error.code, **about)
 
     def _log_bug(self, error: Exception, request_id: RequestId, correlation_id: str, operation: str) -> Internal:
         """Log an unexpected error. Returns what the caller learns of it."""
