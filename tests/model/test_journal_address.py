@@ -81,3 +81,21 @@ def test_overlong_address_is_refused():
     """Each host would get a copy of the rest."""
     with pytest.raises(Misconfigured, match="longer than 8,192"):
         parse_journal(f"postgres://{'a,' * 2_500}a/{'b' * 5_000}", "WEFT_JOURNAL")
+
+
+@pytest.mark.parametrize("scheme", ["postgres", "nats"])
+@pytest.mark.parametrize("server", ["ada:hunter2", "ada:hunter2@db:x", "db:1,db:99999", "db:-1", "a..b"])
+def test_invalid_server_is_refused_and_not_repeated(scheme: str, server: str) -> None:
+    with pytest.raises(Misconfigured, match="invalid host or port") as refusal:
+        parse_journal(f"{scheme}://{server}/db", "WEFT_JOURNAL")
+    assert "hunter2" not in str(refusal.value)
+
+
+def test_invalid_monitor_is_refused() -> None:
+    with pytest.raises(Misconfigured, match="invalid host or port"):
+        parse_journal("nats://a?monitor=a:99999", "WEFT_JOURNAL")
+
+
+@pytest.mark.parametrize("server", ["[::1]:5432", "%2Frun%2Fpostgresql", "db_1.example.", ":5432"])
+def test_unusual_server_is_accepted(server: str) -> None:
+    assert parse_journal(f"postgres://{server}/db", "WEFT_JOURNAL").servers == (f"postgresql://{server}/db",)

@@ -95,11 +95,15 @@ def _parse_nats(parts: SplitResult, variable: str) -> JournalPlace:
     addresses = [host.strip() for host in hosts.split(",")]
     if not all(addresses):
         raise Misconfigured(f"{variable} names no server after {parts.scheme}://", variable=variable)
+    for address in addresses:
+        _check_server(address, variable)
     query = _read_query(parts, ("replicas", "monitor"), variable)
     replicas = query.get("replicas", "1")
     if replicas not in ("1", "3", "5"):
         raise Misconfigured(f"{variable}: replicas must be 1, 3 or 5, not {replicas!r}", variable=variable)
     monitors = [one.strip() for one in query.get("monitor", "").split(",") if one.strip()]
+    for monitor in monitors:
+        _check_server(monitor.rpartition("://")[2], variable)
     return JournalPlace(
         kind=JournalKind.NATS,
         servers=tuple(f"{parts.scheme}://{login}{at}{address}" for address in addresses),
@@ -116,10 +120,27 @@ def _parse_postgres(parts: SplitResult, variable: str) -> JournalPlace:
     hosts = [one.strip() for one in host.split(",")]
     if not all(hosts) or not parts.path.strip("/"):
         raise Misconfigured(f"{variable} must be postgres://host/database, with both parts", variable=variable)
+    for one in hosts:
+        _check_server(one, variable)
     fields = dict(parse_qsl(parts.query))
     name = _read_name(fields.pop("schema", "weft"), variable)
     servers = tuple(urlunsplit(("postgresql", f"{login}{at}{one}", parts.path, urlencode(fields), "")) for one in hosts)
     return JournalPlace(kind=JournalKind.POSTGRES, servers=servers, name=name, shown=f"postgres://{host}{parts.path}")
+
+
+def _check_server(address: str, variable: str) -> None:
+    """The error does not repeat the address: if `@host` was forgotten, its port is the password."""
+    try:
+        parts = urlsplit(f"//{address}")
+        _ = parts.port
+        if "%" not in address:  # Otherwise it is the folder of a Unix socket, or has an IPv6 zone.
+            (parts.hostname or "").encode("idna")
+    except ValueError:
+        raise Misconfigured(
+            f"{variable} has an invalid host or port; write a server as [USER:PASSWORD@]HOST[:PORT], with a port of up "
+            "to 65535",
+            variable=variable,
+        ) from None
 
 
 def _read_query(parts: SplitResult, known: tuple[str, ...], variable: str) -> dict[str, str]:

@@ -34,8 +34,7 @@ class PostgresHosts:
         count = len(self._addresses)
         for turn, address in enumerate(list(self._addresses), 1):
             try:
-                connection = await asyncpg.connect(address, timeout=CONNECT_MS_MAX / 1_000, **settings)
-                return await _set_session(connection, session)
+                return await _set_session(await _connect(address, settings), session)
             except BaseException as error:
                 self._put_last(address)
                 if turn == count or not isinstance(error, _NEXT):
@@ -67,6 +66,20 @@ class PostgresHosts:
     def _put_last(self, address: str) -> None:
         self._addresses.remove(address)
         self._addresses.append(address)
+
+
+async def _connect(address: str, settings: Mapping[str, Any]) -> Any:
+    try:
+        return await asyncpg.connect(address, timeout=CONNECT_MS_MAX / 1_000, **settings)
+    except asyncpg.InterfaceError, OSError:  # Some of these are ValueErrors too, and name their cause.
+        raise
+    except ValueError, OverflowError:
+        # asyncpg's message may repeat a part of the password.
+        raise Misconfigured(
+            "the PostgreSQL client cannot parse the journal's address; check its host, port and parameters, and "
+            "variables such as PGPORT",
+            variable="WEFT_JOURNAL",
+        ) from None
 
 
 async def _set_session(connection: Any, session: Mapping[str, str]) -> Any:
