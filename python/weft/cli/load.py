@@ -77,4 +77,4 @@ def _file_errors(path: str) -> Iterator[None]:
         raise
     except OSError as error:
         cause = error.strerror or ("No such file" if isinstance(error, FileNotFoundError) else error)
-        raise CommandFailed(f"{error.filename or path}: {cause}") from error
+        raise CommandFailed(f"{redact(error.filename or path)}: {redact(cause)}") from error

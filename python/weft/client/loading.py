@@ -16,6 +16,7 @@ from weft.client.formats.location import Files, Location
 from weft.client.formats.npy import read_npy, read_npz
 from weft.client.formats.recognition import Format, format_of
 from weft.client.formats.safetensors import TensorReader
+from weft.client.formats.url_errors import unmasked
 from weft.client.sharing.stored_arrays import store_arrays, with_metadata
 from weft.model.errors import BadArgument, WeftError
 from weft.model.region import Replicas
@@ -88,6 +89,8 @@ def _causes_named(source: Location) -> Iterator[None]:
     except (zipfile.BadZipFile, zlib.error) as error:
         raise BadArgument(f"{source} cannot be loaded: it is damaged ({redact(error)}); copy it again") from error
     except (OSError, ValueError, TypeError, EOFError, NotImplementedError) as error:
+        if (actual := unmasked(error)) is not error:
+            raise actual from None
         # pyarrow reports damaged files as plain OSErrors without a number.
         if isinstance(error, OSError) and (
             error.errno is not None or isinstance(error, FileNotFoundError | PermissionError)

@@ -100,3 +100,24 @@ def test_load_and_save_do_not_show_credentials(pool: Pool, tmp_path: Path, close
                 assert SECRET not in pool.command("load", url, "other").output
         finally:
             server.shutdown()
+
+
+def test_failing_server_is_named_and_its_retries_show_no_credentials(
+    pool: Pool, caplog: pytest.LogCaptureFixture
+) -> None:
+    pytest.importorskip("aiohttp", reason="`make test-arrays` installs it")
+
+    class Unavailable(QuietHandler):
+        def send_head(self) -> None:
+            self.send_error(503)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Unavailable) as server:
+        Thread(target=server.serve_forever).start()
+        try:
+            output = pool.command(
+                "load", f"http://me:{SECRET}@127.0.0.1:{server.server_port}/a.npy?sig={SECRET}"
+            ).output
+        finally:
+            server.shutdown()
+    assert "status 503" in output
+    assert SECRET not in output + caplog.text

@@ -20,8 +20,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from weft.client.formats.blocks import Shape, bytes_of
+from weft.client.formats.url_errors import redact_logs
 from weft.client.objects.file_target import Produce, Write, stream_into_path
-from weft.model.errors import BadArgument
+from weft.model.errors import BadArgument, WeftError
 from weft.model.url_redaction import redact, redacted_errors
 from weft.runtime.bounded_files import open_regular, read_at_most
 
@@ -54,6 +55,7 @@ class Location:
         text = os.fsdecode(given) if isinstance(given, os.DirEntry) or "://" not in str(given) else str(given)
         if "://" not in text:
             return cls(str(Path(os.path.expanduser(text))))  # noqa: PTH111 - as in a shell, an unknown ~name stays.
+        redact_logs()
         try:
             from fsspec.core import url_to_fs
             from fsspec.implementations.local import LocalFileSystem
@@ -63,6 +65,13 @@ class Location:
             raise BadArgument(f"this URL needs {error.name}; install it") from None
         except (ImportError, ValueError) as error:
             raise BadArgument(f"this URL cannot be opened: {redact(error)}") from None
+        except OSError, WeftError:
+            raise
+        except Exception as error:  # A file system opens its archive or its index here, and has errors of its own.
+            raise BadArgument(
+                f"this URL cannot be opened ({type(error).__name__}: {redact(error)}); check its form, such as "
+                "zip://MEMBER::ARCHIVE, and the file that it names"
+            ) from None
         if "://" not in path and _CREDENTIALS.search(path):
             raise BadArgument("this protocol takes no credentials in its URL; use storage_options or the environment")
         return cls(path, None if type(filesystem) is LocalFileSystem else filesystem)

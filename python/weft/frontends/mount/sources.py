@@ -10,6 +10,7 @@ from weft.client import connect
 from weft.client.datasets.dataset import Dataset
 from weft.client.datasets.source_selection import locate
 from weft.client.datasets.url_source import LayeredSource
+from weft.client.formats.url_errors import unmasked
 from weft.model.errors import WeftError
 from weft.model.url_redaction import redact
 from weft.runtime.command_failed import CommandFailed
@@ -37,6 +38,7 @@ def source_errors(source: str) -> Iterator[None]:
 
 def describe_cause(error: Exception) -> str:
     """The cause of a source's error, without credentials."""
+    error = unmasked(error)
     return redact(
         getattr(error, "strerror", None) or ("No such file" if isinstance(error, FileNotFoundError) else error)
     )
