@@ -120,3 +120,10 @@ def test_tensor_that_contradicts_its_part_is_not_saved(shape: list[float], part:
 def test_announced_length_of_a_manifest_is_not_allocated() -> None:
     with pytest.raises(BadArgument, match="longer than its region"):
         read_outline(b"", length=1 << 62)
+
+
+@pytest.mark.parametrize("url", ["zip://a.npy::file://{}", "tar://a.npy::file://{}", "reference://a", "dir://a"])
+def test_url_that_its_file_system_refuses_is_a_bad_argument(tmp_path: Path, url: str) -> None:
+    (tmp_path / "a").write_text("no archive")
+    with pytest.raises(BadArgument, match="this URL"):
+        Location.of(url.format(tmp_path / "a"))
