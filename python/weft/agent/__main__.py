@@ -41,6 +41,7 @@ from weft.client.regions.holder_lock import all_abandoned
 from weft.dataplane import measure_memory
 from weft.model.constants import DATA_LOST_STATUS, DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import Misconfigured, WeftError
+from weft.runtime.command_line import mask_credentials
 from weft.runtime.lending_caps import LendingCaps
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.open_files_limit import LENDER_FILES, raise_open_files_limit
@@ -229,4 +230,5 @@ if __name__ == "__main__":
     gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
     gc.enable()
     ignore_output_errors()
+    mask_credentials()
     node(prog_name="weft node")

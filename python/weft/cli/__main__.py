@@ -14,6 +14,7 @@ from weft import __version__
 from weft.cli.clean_text import clean_streams
 from weft.cli.failure import show_warning
 from weft.cli.lazy_group import LazyGroup
+from weft.runtime.command_line import mask_credentials
 
 _MODULES: Final = {
     "bench": "weft.cli.bench:bench",
@@ -95,6 +96,7 @@ def weft() -> None:
 def main() -> None:
     """The entry point of the `weft` script."""
     _open_missing_streams()
+    mask_credentials()
     for stream in (sys.stdout, sys.stderr):
         # On a terminal that is not UTF-8, letters that it lacks appear as question marks.
         if isinstance(stream, io.TextIOWrapper):

@@ -77,7 +77,7 @@ from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.escaping import printable
 from weft.model.journal_address import JournalKind
 from weft.model.signing_keys import SigningKey
-from weft.runtime.command_line import mask_argument
+from weft.runtime.command_line import mask_argument, mask_credentials
 from weft.runtime.engines.handoff_files import HandoffDirectory, process_is_alive
 from weft.runtime.http import HttpxHttp
 from weft.runtime.native_core import describe_missing_core, has_core
@@ -105,7 +105,8 @@ def main(arguments: list[str] | None = None) -> int:
     """Run a coordinator; returns the process's exit status."""
     flags = _parser().parse_args(arguments)
     if flags.journal is not None and "://" in flags.journal:
-        mask_argument(flags.journal)
+        mask_argument(flags.journal)  # Its password may have spaces, which end a URL in other text.
+    mask_credentials()
     clock = SystemClock()
     log = Log(sys.stderr, clock.now_ms, process="coordinator", pid=os.getpid())
     logging.basicConfig(handlers=[LogBridge(log)], level=logging.WARNING)
