@@ -38,6 +38,6 @@ def job(
     with failures_as_sentences():
         options = [] if lend is None else ["--lend", str(parse_size(lend))]
         options += [] if interface is None else ["--interface", interface]
-        options += [f"--mount={parse_mount(one)}" for one in mounts] + [f"--ttl={ttl}"] + ["--immutable"] * immutable
-        ending = run_with_cluster(command, options, interface)
+        options += [f"--ttl={ttl}"] + ["--immutable"] * immutable
+        ending = run_with_cluster(command, options, [parse_mount(one) for one in mounts], interface)
     ending.exit()

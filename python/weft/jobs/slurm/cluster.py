@@ -24,6 +24,7 @@ from weft.config.credentials import SECRET_SOCKET
 from weft.dataplane.own_address import own_address, own_addresses
 from weft.jobs.slurm.allocation import read_components
 from weft.jobs.slurm.description import JobDescription
+from weft.jobs.slurm.mounts import seal_mount
 from weft.jobs.slurm.pool import Pool
 from weft.jobs.slurm.processes import START_S, Service, run_command
 from weft.runtime.command_failed import CommandFailed
@@ -35,7 +36,9 @@ _LISTENING: Final = "weft coordinator listening on "
 _PYTHON: Final = (sys.executable, "-P", "-u", "-m")
 
 
-def run_with_cluster(command: Sequence[str], options: Sequence[str], interface: str | None) -> Ending:
+def run_with_cluster(
+    command: Sequence[str], options: Sequence[str], mounts: Sequence[str], interface: str | None
+) -> Ending:
     """Run the program, and return how it has ended. `options` are those of `weft.jobs.slurm.lender`."""
     keep_child_statuses()
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
@@ -45,7 +48,8 @@ def run_with_cluster(command: Sequence[str], options: Sequence[str], interface: 
         serve_secret(config.text_of(env, SECRET_SOCKET), secret)
         hosts = _own_hosts(interface)
         port = _start_coordinator(services, env)
-        pool = Pool(services, components, [*_PYTHON, "weft.jobs.slurm.lender", *options], env)
+        sealed = [f"--mount={seal_mount(one, secret)}" for one in mounts]
+        pool = Pool(services, components, [*_PYTHON, "weft.jobs.slurm.lender", *options, *sealed], env)
         address = pool.choose_address([config.join_address(host, port) for host in hosts], secret)
         click.echo(f"weft job: {pool.await_lenders()}", err=True)
         url = f"http://{address}"

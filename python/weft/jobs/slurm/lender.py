@@ -19,7 +19,7 @@ from weft.client.regions.holder_lock import all_abandoned, forget, remove_empty_
 from weft.config.credentials import SECRET_SOCKET
 from weft.dataplane import measure_memory
 from weft.jobs.slurm.allocation import expand_hosts
-from weft.jobs.slurm.mounts import mount_until
+from weft.jobs.slurm.mounts import mount_until, unseal_mount
 from weft.jobs.slurm.processes import FOR_PROGRAM, Service
 from weft.model.constants import MIB
 from weft.model.errors import WeftError
@@ -72,14 +72,15 @@ def lender(
         flags += [] if interface is None else ["--host", interface]
         if (address := _agree_on_address(name)) is None:
             return
-        flags += ["--caps-socket", caps_socket_name(config.require_secret(os.environ), name)]
+        secret = config.require_secret(os.environ)
+        flags += ["--caps-socket", caps_socket_name(secret, name)]
         env = {**os.environ, "WEFT_DATA_DIR": tempfile.gettempdir()}
         flags += ["--coordinator", url := f"http://{config.join_address(*address)}"]
         node = Service("the node", [sys.executable, "-P", "-u", "-m", "weft.agent", *flags], env, is_shielded=True)
         node.line_with((f"weft node {name} lending ",), _START_S, awaited=f"the node on {name}")
         with ExitStack() as stack:
             for mount in mounts:
-                mount_until(stack, mount, url, ttl, immutable)
+                mount_until(stack, unseal_mount(mount, secret), url, ttl, immutable)
             click.echo(f"{READY}{name} {lent_bytes}")
             _await_end(address)
     except (CommandFailed, WeftError) as error:

@@ -1,7 +1,12 @@
 """`weft job --mount`: each node's lender also serves the mounts, so that they end with the job."""
 
+import os
 from contextlib import ExitStack, suppress
 from pathlib import Path
+
+from nacl.encoding import RawEncoder
+from nacl.hash import blake2b
+from nacl.secret import SecretBox
 
 from weft import config
 from weft.client.datasets.dataset import DEFAULT_CACHE
@@ -23,6 +28,16 @@ def parse_mount(text: str) -> str:
     return f"{source}:{config.parse_path(folder, '--mount').absolute()}"
 
 
+def seal_mount(text: str, secret: bytes) -> str:
+    """A mount as an argument for the lenders. Its URL may have a password, and anyone can read srun's arguments."""
+    return _box(secret).encrypt(os.fsencode(text)).hex()
+
+
+def unseal_mount(sealed: str, secret: bytes) -> str:
+    """The inverse of `seal_mount`."""
+    return os.fsdecode(_box(secret).decrypt(bytes.fromhex(sealed)))
+
+
 def mount_until(stack: ExitStack, text: str, coordinator: str, ttl: float, immutable: bool) -> None:
     """Mount the result of `parse_mount` until the stack closes, and create the folder. Raises CommandFailed."""
     source, _, folder = text.rpartition(":")
@@ -33,3 +48,7 @@ def mount_until(stack: ExitStack, text: str, coordinator: str, ttl: float, immut
     with source_errors(source):
         dataset, root = open_dataset(source, coordinator, DEFAULT_CACHE, ttl, immutable)
         stack.enter_context(mount_source(dataset, root, folder))
+
+
+def _box(secret: bytes) -> SecretBox:
+    return SecretBox(blake2b(secret, SecretBox.KEY_SIZE, person=b"weft job mounts", encoder=RawEncoder))
