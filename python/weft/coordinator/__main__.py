@@ -310,7 +310,7 @@ async def _answer_requests(
         sys.stdout.write(f"weft coordinator listening on {url}\n")
         sys.stdout.flush()
 
-    server = HttpServer(coordinator.app, announce, coordinator.drain, memory_bytes=_memory_bytes())
+    server = HttpServer(coordinator.app, announce, coordinator.drain)
     follow_keys(coordinator.keys, server, coordinator.gate)
     notice = EncryptionNotice(server, journal, os.environ, settings, log)
     await notice.mark_journal()
@@ -337,15 +337,6 @@ async def _answer_requests(
     finally:
         for task in (failing, *following):
             task.cancel()
-
-
-def _memory_bytes() -> int | None:
-    """The memory of this machine or of its cgroup; None without the Rust core."""
-    if not has_core():
-        return None
-    from weft.dataplane.machine import measure_memory
-
-    return measure_memory().total_bytes
 
 
 def _machine_key(settings: CoordinatorSettings, log: Log) -> SigningKey | None:

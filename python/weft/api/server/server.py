@@ -19,6 +19,7 @@ from weft.config import join_address
 from weft.config.addresses import check_host
 from weft.model.constants import DRAIN_MS_MAX, KIB
 from weft.model.errors import Misconfigured
+from weft.runtime.native_core import has_core
 
 OPEN_FILES_SPARE: Final = 256
 """File descriptors that a server reserves for its journal and its layers."""
@@ -69,15 +70,14 @@ class HttpServer(uvicorn.Server):
         on_listening: Callable[[], None],
         on_drain: Callable[[], None],
         tls: ssl.SSLContext | None = None,
-        memory_bytes: int | None = None,
     ) -> None:
         """With `tls`, the same port answers HTTPS too. It can be replaced for later connections.
 
-        The number of connections is limited to what fits into `memory_bytes`.
+        The number of connections is limited to what fits into memory.
         """
         self.tls = tls
         idle = IdleConnections(_connections_max())
-        if memory_bytes is not None:
+        if (memory_bytes := _memory_bytes()) is not None:
             idle.connections_max = min(idle.connections_max, memory_bytes // MEMORY_PER_CONNECTION)
         # uvicorn makes each connection by calling this.
         connection: Any = partial(self._new_connection, idle=idle, held=HeldBytes())
@@ -139,6 +139,15 @@ class HttpServer(uvicorn.Server):
         self.force_exit = self.should_exit
         self.should_exit = True
         self._on_drain()
+
+
+def _memory_bytes() -> int | None:
+    """The memory of this machine or of its cgroup; None without the Rust core."""
+    if not has_core():
+        return None
+    from weft.dataplane.machine import measure_memory
+
+    return measure_memory().total_bytes
 
 
 def _connections_max() -> int:
