@@ -5,7 +5,9 @@ import contextlib
 import functools
 import os
 import secrets
+import tempfile
 from collections.abc import Callable
+from pathlib import Path
 
 from weft import config
 from weft.agent.memory_server import NativeMemory
@@ -15,6 +17,7 @@ from weft.agent.objects.store import Store
 from weft.agent.settings import NodeSettings
 from weft.client.connection.local_nodes import mark_local_node
 from weft.client.connection.security import rdma_choice
+from weft.config.credentials import NO_DATA_DIRECTORY
 from weft.dataplane import Lender, RdmaRecord, prepare_rdma
 from weft.model.errors import Misconfigured, NotSupported, WeftError
 from weft.runtime.presence import Presence
@@ -125,6 +128,8 @@ def _use_disk(lender: Lender, *, is_pinned: bool) -> None:
     choice = config.choice_of(os.environ, "WEFT_LEND_TO_DISK", ("auto", "off", "on"))
     with contextlib.suppress(Misconfigured):
         folder = config.make_directory(config.data_directory(os.environ))
+        if folder == NO_DATA_DIRECTORY:
+            folder = Path(tempfile.gettempdir())  # Other users share it, but these files have no names.
         lender.keep_undo_in(folder)
         if choice == "on" and not is_pinned:
             lender.keep_extents_in(folder)

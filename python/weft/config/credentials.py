@@ -28,6 +28,8 @@ _NO_HARD_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, 
 _ASSIGNMENT: Final = re.compile(r"^(export\s+)?(WEFT_TOKENS|LLORCH_API_TOKEN)=")
 SECRET_SOCKET: Final = "WEFT_SECRET_SOCKET"  # noqa: S105 - the name of a variable
 """Set by `weft job`, because Slurm sends a step's variables over the network unencrypted."""
+NO_DATA_DIRECTORY: Final = Path("/proc/self/fdinfo")
+"""The data directory of a process without files. It exists, nobody can put a file there, and it needs no cleanup."""
 TOKEN_LENGTH_MIN: Final = 32
 """The shortest token that other machines may use. 32 random bytes have 43 letters in base64 and 64 in hex."""
 

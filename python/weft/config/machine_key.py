@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from weft import config
+from weft.config.credentials import NO_DATA_DIRECTORY
 from weft.model.errors import Misconfigured
 from weft.model.signing_keys import SEED_BYTES, Domain, SigningKey
 
@@ -36,9 +37,9 @@ def public_machine_key(directory: Path | None) -> str:
 def open_machine_key(directory: Path) -> SigningKey | None:
     """The key, which is created if it is missing. Raises `Misconfigured`.
 
-    A directory that all users share, as `weft job` uses /tmp, gets none: anyone could have put a key there.
+    A directory that all users share, such as /tmp, gets none: anyone could have put a key there.
     """
-    if config.make_directory(directory).stat().st_mode & stat.S_ISVTX:
+    if directory == NO_DATA_DIRECTORY or config.make_directory(directory).stat().st_mode & stat.S_ISVTX:
         return None
     if not (directory / KEY_FILE).exists():
         with config.locked_directory(directory):

@@ -44,7 +44,7 @@ def set_up_encryption(env: Mapping[str, str], settings: CoordinatorSettings, log
                 + ". Otherwise listen on 127.0.0.1, or set WEFT_ENCRYPTION=off",
                 variable="WEFT_ENCRYPTION",
             )
-    # A cluster in memory has no next start to store the variable for. The directory of `weft job` is all users' /tmp.
+    # A cluster in memory has no next start to store the variable for, and that of `weft job` has no directory.
     if settings.journal.kind is not JournalKind.MEMORY or given_encryption(env) is None:
         choose_encryption(env, secret, directory, can_encrypt=has_core())
     if not (

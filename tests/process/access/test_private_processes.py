@@ -1,5 +1,6 @@
 """What Weft's processes keep from `ps`, from core dumps and from the shared temporary folder."""
 
+import resource
 import socket
 import subprocess
 import sys
@@ -9,11 +10,13 @@ import numpy as np
 import pytest
 
 from harness.processes import environment, run_module
+from harness.servers import emergency_server
 from tests.process.conftest import DEADLINE_S
 
 pytestmark = pytest.mark.process
 
 PASSWORD = "hunter2"
+SHOW_DUMPS = "for p in $$ $PPID; do awk '/core file/ {print $5}' /proc/$p/limits; cat /proc/$p/coredump_filter; done"
 
 
 @pytest.mark.parametrize("command", [("node", "--objects", "none"), ("load", "a.npy")])
@@ -48,3 +51,46 @@ def test_password_of_a_mount_is_not_an_argument_of_srun(tmp_path):
     ended = run_job(tmp_path, f"--mount=memory://ada:{PASSWORD}@data:{tmp_path}/mounted", "true")
     assert "takes no credentials" in ended.stderr or "--mount does not work here" in ended.stderr
     assert PASSWORD not in (tmp_path / "arguments").read_text()
+
+
+@pytest.fixture
+def dumping():
+    """Allows core dumps; yields what a process that inherits that shows."""
+    before = resource.getrlimit(resource.RLIMIT_CORE)
+    if before[1] == 0:
+        pytest.skip("needs a hard limit that allows core dumps")
+    dump_filter = Path("/proc/self/coredump_filter")
+    filter_before = dump_filter.read_text()
+    resource.setrlimit(resource.RLIMIT_CORE, (512, before[1]))
+    dump_filter.write_text("0x13")
+    yield ["512", "00000013"]
+    dump_filter.write_text(f"0x{filter_before}")
+    resource.setrlimit(resource.RLIMIT_CORE, before)
+
+
+def test_weft_job_dumps_no_core_but_its_program_does(tmp_path, dumping):
+    assert run_job(tmp_path, "sh", "-c", SHOW_DUMPS).stdout.split() == [*dumping, "0", "00000000"]
+
+
+def test_weft_run_dumps_no_core_but_its_program_does(pool, dumping):
+    env = {"WEFT_COORDINATOR": pool.url, "WEFT_SECRET": pool.secret}
+    ended = run_module("weft.cli", "run", "--local", "64MiB", "--remote", "16MiB", "sh", "-c", SHOW_DUMPS, **env)
+    assert ended.stdout.split() == [*dumping, "0", "00000000"], ended.stderr
+
+
+@pytest.mark.usefixtures("dumping")
+def test_witness_dumps_no_core(tmp_path):
+    with emergency_server(tmp_path) as witness:
+        assert Path(f"/proc/{witness.process.pid}/coredump_filter").read_text() == "00000000\n"
+
+
+def test_job_reads_nothing_from_the_temporary_folder(tmp_path):
+    (shared := tmp_path / "shared").mkdir()
+    shared.chmod(0o1777)
+    planted = {"chain.json", "machine.json", "machine.key", "encryption", "journal.sqlite"}
+    for name in planted:
+        (shared / name).write_text("x")
+    store = "import weft; print(weft.connect().array('a', data=[1, 2])[:].sum())"
+    ended = run_job(tmp_path, sys.executable, "-c", store, TMPDIR=str(shared))
+    assert (ended.returncode, ended.stdout) == (0, "3\n"), ended.stderr
+    assert {path.name for path in shared.iterdir() if path.is_file()} == planted

@@ -11,7 +11,6 @@ import secrets
 import signal
 import socket
 import sys
-import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import Final
@@ -20,7 +19,7 @@ import click
 
 from weft import config
 from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
-from weft.config.credentials import SECRET_SOCKET
+from weft.config.credentials import NO_DATA_DIRECTORY, SECRET_SOCKET
 from weft.dataplane.own_address import own_address, own_addresses
 from weft.jobs.slurm.allocation import read_components
 from weft.jobs.slurm.description import JobDescription
@@ -83,7 +82,7 @@ def _own_hosts(interface: str | None) -> list[str]:
 
 def _start_coordinator(services: ExitStack, env: Mapping[str, str]) -> int:
     """Start it on a free port, and return that."""
-    flags = ("--memory", "--host", config.every_address(), "--port", "0", "--data-dir", tempfile.gettempdir())
+    flags = ("--memory", "--host", config.every_address(), "--port", "0", "--data-dir", str(NO_DATA_DIRECTORY))
     command = [*_PYTHON, "weft.coordinator", *flags]
     coordinator = Service("the coordinator", command, env, shown="weft coordinator: ", is_shielded=True)
     services.callback(coordinator.kill)

@@ -6,7 +6,6 @@ import select
 import signal
 import socket
 import sys
-import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Final
@@ -16,7 +15,7 @@ from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from weft import config
 from weft.client.regions.holder_lock import all_abandoned, forget, remove_empty_folders
-from weft.config.credentials import SECRET_SOCKET
+from weft.config.credentials import NO_DATA_DIRECTORY, SECRET_SOCKET
 from weft.dataplane import measure_memory
 from weft.jobs.slurm.allocation import expand_hosts
 from weft.jobs.slurm.mounts import mount_until, unseal_mount
@@ -27,6 +26,7 @@ from weft.model.sizes import format_size
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.command_failed import CommandFailed
 from weft.runtime.lending_caps import caps_socket_name
+from weft.runtime.private_process import forbid_core_dumps
 from weft.runtime.secret_socket import serve_secret
 
 READY: Final = "weft lender ready: "
@@ -74,7 +74,7 @@ def lender(
             return
         secret = config.require_secret(os.environ)
         flags += ["--caps-socket", caps_socket_name(secret, name)]
-        env = {**os.environ, "WEFT_DATA_DIR": tempfile.gettempdir()}
+        env = {**os.environ, "WEFT_DATA_DIR": str(NO_DATA_DIRECTORY)}
         flags += ["--coordinator", url := f"http://{config.join_address(*address)}"]
         node = Service("the node", [sys.executable, "-P", "-u", "-m", "weft.agent", *flags], env, is_shielded=True)
         node.line_with((f"weft node {name} lending ",), _START_S, awaited=f"the node on {name}")
@@ -153,4 +153,5 @@ def _lent_bytes(name: str, allocated: Sequence[str], wanted: int | None) -> int:
 
 
 if __name__ == "__main__":
+    forbid_core_dumps()
     lender()
