@@ -30,6 +30,8 @@ SECRET_SOCKET: Final = "WEFT_SECRET_SOCKET"  # noqa: S105 - the name of a variab
 """Set by `weft job`, because Slurm sends a step's variables over the network unencrypted."""
 NO_DATA_DIRECTORY: Final = Path("/proc/self/fdinfo")
 """The data directory of a process without files. It exists, nobody can put a file there, and it needs no cleanup."""
+CREDENTIAL_LENGTH_MIN: Final = 16
+"""Anyone who can connect can test guesses of the secret offline. So many random characters have about 100 bits."""
 TOKEN_LENGTH_MIN: Final = 32
 """The shortest token that other machines may use. 32 random bytes have 43 letters in base64 and 64 in hex."""
 

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from weft.config.addresses import is_loopback
-from weft.config.credentials import read_tokens
+from weft.config.credentials import CREDENTIAL_LENGTH_MIN, read_tokens
 from weft.config.reading import parse_path
 from weft.model.errors import Misconfigured
 
@@ -34,6 +34,13 @@ def read_witness_settings(
         raise Misconfigured(
             f"{host} can be reached from other machines, and any program there could fill this disk; set WEFT_TOKENS "
             "first, or bind to 127.0.0.1",
+            variable="WEFT_TOKENS",
+        )
+    if not is_loopback(host) and min(map(len, tokens)) < CREDENTIAL_LENGTH_MIN:
+        raise Misconfigured(
+            f"WEFT_TOKENS has a token of fewer than {CREDENTIAL_LENGTH_MIN} characters, so others on the network could "
+            "guess it; generate one with `openssl rand -hex 32`, and set it here and in the coordinators' "
+            "WEFT_QUORUM_TOKEN or WEFT_EMERGENCY_DA_TOKEN",
             variable="WEFT_TOKENS",
         )
     if not 0 <= port <= 65_535:

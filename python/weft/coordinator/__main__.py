@@ -201,7 +201,8 @@ async def _serve(
             )
     coordinator = _assemble(settings, limits, opened, layers, keys, machine_key, listener.getsockname()[1], clock, log)
     try:
-        check_credentials(settings, is_new=membership is None and await opened.journal.tail() == 0)
+        is_member = membership is not None
+        check_credentials(settings, is_new=not is_member and await opened.journal.tail() == 0, is_member=is_member)
         await check_layers(layers)
         await coordinator.start()
     except BaseException:

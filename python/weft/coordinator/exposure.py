@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from weft.config import CoordinatorSettings, is_encrypted, is_loopback, read_token_file, store_encryption
+from weft.config.credentials import CREDENTIAL_LENGTH_MIN
 from weft.config.encryption import choose_encryption, given_encryption, has_setting, is_turned_off
 from weft.config.machine import replace_private_file, service_user
 from weft.ledger.journal.sqlite import FILE_NAME, is_marked_encrypted
@@ -13,8 +14,7 @@ from weft.model.journal_address import JournalKind
 from weft.runtime.native_core import describe_missing_core, has_core
 from weft.runtime.telemetry import Log
 
-CREDENTIAL_LENGTH_MIN: Final = 16
-"""Anyone who can connect can test guesses of the secret offline. So many random characters have about 100 bits."""
+_GENERATE: Final = "generate one with `openssl rand -hex 32`"
 _LONG_CREDENTIALS: Final = "long-credentials"
 """An empty file in the directory where a cluster began. Clusters of 0.5.0 lack it, and may keep short credentials."""
 
@@ -53,12 +53,16 @@ def set_up_encryption(env: Mapping[str, str], settings: CoordinatorSettings, log
         log.warning("this cluster is not encrypted; `weft encryption on` encrypts it, and keeps its data")
 
 
-def check_credentials(settings: CoordinatorSettings, *, is_new: bool) -> None:
-    """Raise `Misconfigured` if other machines could guess a credential, unless the cluster is one of 0.5.0."""
+def check_credentials(settings: CoordinatorSettings, *, is_new: bool, is_member: bool) -> None:
+    """Raise `Misconfigured` if other machines could guess a credential, unless the cluster is one of 0.5.0.
+
+    A chain's member cannot tell when its cluster began, so its tokens are always checked.
+    """
+    if is_member and not is_loopback(settings.host):
+        _check_tokens(settings)
     is_stored = settings.journal.kind is not JournalKind.MEMORY
     if not is_loopback(settings.host) and (is_new or needs_long_credentials(settings.data_dir)):
-        in_file = () if settings.token_file is None else read_token_file(settings.token_file)
-        check_lengths(settings.secret, (*settings.tokens, *in_file), is_new=is_new)
+        check_lengths(settings, is_new=is_new)
     if is_new and is_stored:
         require_long_credentials(settings.data_dir)
 
@@ -73,18 +77,24 @@ def needs_long_credentials(directory: Path) -> bool:
     return (directory / _LONG_CREDENTIALS).exists()
 
 
-def check_lengths(secret: bytes, tokens: tuple[str, ...] = (), *, is_new: bool) -> None:
+def check_lengths(settings: CoordinatorSettings, *, is_new: bool) -> None:
     """Raise `Misconfigured` if the secret or a token is too short for a cluster that other machines reach."""
-    generate = "generate one with `openssl rand -hex 32`"
     # The log is signed with the secret, so another one cannot simply take its place.
     rotate = "start the coordinator on 127.0.0.1, and replace the secret with `weft secret rotate`"
-    for variable, length, remedy in (
-        ("WEFT_SECRET", len(secret), generate if is_new else rotate),
-        *(("WEFT_TOKENS", len(token), generate) for token in tokens),
-    ):
-        if length < CREDENTIAL_LENGTH_MIN:
-            raise Misconfigured(
-                f"{variable} has fewer than {CREDENTIAL_LENGTH_MIN} characters, so others on the network could guess "
-                f"it; {remedy}",
-                variable=variable,
-            )
+    _check_length("WEFT_SECRET", len(settings.secret), _GENERATE if is_new else rotate)
+    _check_tokens(settings)
+
+
+def _check_tokens(settings: CoordinatorSettings) -> None:
+    in_file = () if settings.token_file is None else read_token_file(settings.token_file)
+    for token in (*settings.tokens, *in_file):
+        _check_length("WEFT_TOKENS", len(token), _GENERATE)
+
+
+def _check_length(variable: str, length: int, remedy: str) -> None:
+    if length < CREDENTIAL_LENGTH_MIN:
+        raise Misconfigured(
+            f"{variable} has fewer than {CREDENTIAL_LENGTH_MIN} characters, so others on the network could guess it; "
+            f"{remedy}",
+            variable=variable,
+        )

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.chain import RealChain
 from harness.processes import environment, run_module
 from harness.servers import Coordinator, Server, attempt, emergency_server
 from harness.waiting import wait_until
@@ -21,6 +22,7 @@ from tests.process.conftest import DEADLINE_S
 from tests.process.releases import package_of
 from weft import config
 from weft.config.encryption import restored_on_failure
+from weft.coordinator.exposure import check_credentials
 from weft.model.grant import http_token
 from weft.runtime.local_user import is_own_user
 
@@ -109,6 +111,25 @@ def test_new_cluster_for_other_machines_refuses_a_short_credential(tmp_path, var
     Coordinator(tmp_path, **{variable: "test"}).kill()
     refused = attempt("--host", "0.0.0.0", "--port", "0", "--data-dir", str(tmp_path), **{variable: "test"})
     assert (refused.returncode, f"{variable} has fewer than 16" in refused.stderr) == (2, True)
+
+
+def test_witness_for_other_machines_refuses_a_short_token(tmp_path):
+    env, flags = {"WEFT_TOKENS": f"{'t' * 16},a"}, {"port": 0, "directory": str(tmp_path), "name": "w"}
+    config.read_witness_settings(env, host="127.0.0.1", **flags)
+    with pytest.raises(weft.errors.Misconfigured, match="fewer than 16"):
+        config.read_witness_settings(env, host="0.0.0.0", **flags)
+
+
+def test_new_chain_refuses_a_short_token(tmp_path):
+    with RealChain(tmp_path, WEFT_TOKENS="test") as chain, pytest.raises(AssertionError, match="fewer than 16"):
+        chain.found()
+
+
+def test_member_of_a_chain_refuses_a_short_token(tmp_path):
+    env = {"WEFT_SECRET": SECRET, "WEFT_TOKENS": "test"}
+    settings = config.read_coordinator_settings(env, host="0.0.0.0", data_dir=str(tmp_path))
+    with pytest.raises(weft.errors.Misconfigured, match="WEFT_TOKENS has fewer than 16"):
+        check_credentials(settings, is_new=False, is_member=True)
 
 
 def test_rotation_replaces_the_short_secret_of_a_cluster_that_began_offline(tmp_path):

@@ -10,7 +10,7 @@ from weft.config.chain import CHAIN_FILE, host_and_port, parse_member, stored_ch
 from weft.config.chain_membership import with_secret
 from weft.config.used_journals import last_used_shared_journal
 from weft.coordinator.chain.directory import cache_of, member_key
-from weft.coordinator.exposure import check_lengths, needs_long_credentials
+from weft.coordinator.exposure import check_lengths, needs_long_credentials, require_long_credentials
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
 from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.leader_election import TERM_PULSE_MS
@@ -58,7 +58,7 @@ async def found_chain(
         state, answered = await _read_log(settings, clock, random, log)
         is_new = state.ledger is None
         if is_new or (needs_long_credentials(directory) and not config.is_loopback(host_and_port(members[0])[0])):
-            check_lengths(settings.secret, is_new=is_new)
+            check_lengths(settings, is_new=is_new)
         if is_new:
             writer = Writer(log, Metrics())
             await JournalBackend(writer, MemoryJournal(), clock, random, log).open("founder")
@@ -73,6 +73,8 @@ async def found_chain(
             snapshot=snapshot_bytes(describe(state, answered)),
         )
         write_chain(path, chain)
+        if is_new:
+            require_long_credentials(directory)
         config.store_encryption(directory, settings.secret, is_on=chain.is_encrypted)
         # From now on, this directory must not continue the log that the chain begins with.
         write_chain(directory / CHAIN_FILE, chain)
