@@ -7,6 +7,7 @@ from weft.cli.failure import failures_as_sentences
 from weft.jobs.slurm.cluster import run_with_cluster
 from weft.jobs.slurm.mounts import parse_mount
 from weft.model.sizes import parse_size
+from weft.runtime.private_process import forbid_core_dumps
 
 
 @click.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
@@ -35,6 +36,7 @@ def job(
     Put it in the job script, without srun. The program and its job steps find the cluster through their environment.
     `weft run` needs no options there. Exits with the program's status.
     """
+    forbid_core_dumps()
     with failures_as_sentences():
         options = [] if lend is None else ["--lend", str(parse_size(lend))]
         options += [] if interface is None else ["--interface", interface]

@@ -23,6 +23,7 @@ from weft.model.escaping import quote_word
 from weft.model.url_redaction import redact
 from weft.runtime.command_failed import CommandFailed
 from weft.runtime.detach import detach
+from weft.runtime.private_process import forbid_core_dumps
 
 WITHOUT_MOUNT: Final = "fsspec reads cached datasets as `weftcache::URL`, and objects as `weft://NAME`"
 _LOOKED_S = 0.5
@@ -69,6 +70,7 @@ def mount(
         name, folder = what[0] if len(what) == 2 else None, config.parse_path(what[-1], "FOLDER")
     if (obstacle := find_mount_obstacle()) is not None:
         raise CommandFailed(f"`weft mount` does not work here: {obstacle}. Without a mount, {WITHOUT_MOUNT}")
+    forbid_core_dumps()
     ready = detach() if background else None
     ended = threading.Event()
 

@@ -5,6 +5,9 @@ import resource
 import stat
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
+
+DUMP_FILTER: Final = Path("/proc/self/coredump_filter")
 
 
 def forbid_core_dumps() -> None:
@@ -15,7 +18,7 @@ def forbid_core_dumps() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
     # A dump that is piped to a program ignores that limit. Sandboxes that lack this file write no dumps.
     with suppress(OSError):
-        Path("/proc/self/coredump_filter").write_text("0")
+        DUMP_FILTER.write_text("0")
 
 
 def create_only_private_files() -> None:

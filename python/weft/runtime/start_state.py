@@ -14,6 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from weft.runtime.private_process import DUMP_FILTER, forbid_core_dumps
+
 _BLOCKED: Final = signal.pthread_sigmask(signal.SIG_BLOCK, ())
 _IGNORED: Final = frozenset(one for one in signal.valid_signals() if signal.getsignal(one) == signal.SIG_IGN) - {
     signal.SIGPIPE,
@@ -22,14 +24,19 @@ _IGNORED: Final = frozenset(one for one in signal.valid_signals() if signal.gets
 _CHANGED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD, signal.SIGPIPE, signal.SIGXFSZ)
 """The signals whose disposition Python or a wrapper sets."""
 _LIFTED: Final = (resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_FSIZE, resource.RLIMIT_NPROC)
-_LIMITS: Final = {kind: resource.getrlimit(kind) for kind in (resource.RLIMIT_NOFILE, *_LIFTED)}
+_LIMITS: Final = {kind: resource.getrlimit(kind) for kind in (resource.RLIMIT_NOFILE, resource.RLIMIT_CORE, *_LIFTED)}
 """The user's limits. A connection to the cluster raises that of open files."""
 _STACK_BYTES: Final = 8 << 20
+try:
+    _DUMPED = f"0x{DUMP_FILTER.read_text()}"
+except OSError:
+    _DUMPED = ""
 
 
 def prepare_wrapper() -> None:
     """Free this process from settings that are meant for its program. Call this first."""
     keep_child_statuses()
+    forbid_core_dumps()
     if signal.SIGINT not in _IGNORED:
         # Until the program runs, Ctrl-C kills this process as it would kill the program.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -56,7 +63,7 @@ def restore_locale(env: MutableMapping[str, str]) -> None:
 
 
 def restore_before_exec() -> None:
-    """Restore the limits, standard streams and signals, in the child that is about to execute the program."""
+    """Restore the limits, core dumps, standard streams and signals, in the child that will execute the program."""
     for descriptor, stream in enumerate((sys.__stdin__, sys.__stdout__, sys.__stderr__)):
         if stream is None:
             # It was closed, and the command line has opened /dev/null in its place.
@@ -68,3 +75,5 @@ def restore_before_exec() -> None:
     for kind, limits in _LIMITS.items():
         with suppress(ValueError, OSError):
             resource.setrlimit(kind, limits)
+    with suppress(OSError):
+        DUMP_FILTER.write_text(_DUMPED)

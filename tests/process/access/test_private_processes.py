@@ -81,7 +81,7 @@ def test_weft_run_dumps_no_core_but_its_program_does(pool, dumping):
 @pytest.mark.usefixtures("dumping")
 def test_witness_dumps_no_core(tmp_path):
     with emergency_server(tmp_path) as witness:
-        assert Path(f"/proc/{witness.process.pid}/coredump_filter").read_text() == "00000000\n"
+        assert Path(f"/proc/{witness.child.pid}/coredump_filter").read_text() == "00000000\n"
 
 
 def test_job_reads_nothing_from_the_temporary_folder(tmp_path):

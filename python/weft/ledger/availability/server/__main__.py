@@ -27,7 +27,7 @@ from weft.ledger.availability.server.service import Witness
 from weft.model.errors import Misconfigured, WeftError
 from weft.model.escaping import printable
 from weft.runtime.output import ignore_output_errors
-from weft.runtime.private_process import create_only_private_files
+from weft.runtime.private_process import create_only_private_files, forbid_core_dumps
 from weft.runtime.system_clock import SystemClock, SystemRandom
 from weft.runtime.telemetry import Log, LogBridge
 
@@ -104,5 +104,6 @@ if __name__ == "__main__":
     gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
     gc.enable()
     ignore_output_errors()
+    forbid_core_dumps()
     create_only_private_files()
     sys.exit(main())
