@@ -3,6 +3,7 @@
 import os
 import subprocess
 from pathlib import Path
+from urllib.parse import quote
 
 import asyncpg
 import pytest
@@ -124,3 +125,11 @@ async def test_nats_stream_is_created_once_the_cluster_has_formed(
     monkeypatch.setattr(JetStreamContext, "add_stream", refuse_once)
     async with closing(await open_shared_journal(nats_server.place("forming"))) as journal:
         await journal.append(LOG[0], Position(0))
+
+
+async def test_port_that_the_client_cannot_parse_is_a_wrong_setting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PGPORT", "x")
+    with pytest.raises(Misconfigured, match="cannot parse the journal's address"):
+        await open_shared_journal(parse_journal(f"postgres://{quote(str(tmp_path), safe='')}/db", "WEFT_JOURNAL"))

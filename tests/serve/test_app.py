@@ -6,6 +6,7 @@ import pytest
 
 from tests.api_client import ApiClient, FakeLender, running_coordinator
 from weft.api.server import app
+from weft.model.errors import TimedOut
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.telemetry import REPEATED_MAX
 
@@ -47,3 +48,13 @@ async def test_refused_requests_do_not_fill_log(client: ApiClient) -> None:
     for _ in range(100):
         assert (await client("GET", "/nodes")).status_code == 401
     assert client.log.getvalue().count("refused because of its token") == REPEATED_MAX
+
+
+async def test_timeouts_do_not_fill_log(client: ApiClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def time_out(*_: object) -> None:
+        raise TimedOut("it took too long")
+
+    monkeypatch.setattr(app._Application, "_answer", time_out)
+    for _ in range(100):
+        assert (await client("GET", "/health")).status_code == 504
+    assert client.log.getvalue().count("it took too long") == REPEATED_MAX
