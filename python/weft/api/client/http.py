@@ -275,7 +275,10 @@ class AsyncHttpxHttp:
 
         pools = self._pools.setdefault(asyncio.get_running_loop(), {})
         if security not in pools:
-            hooks = {"request": [_guard_async] if security.listener == "own" else [], "response": [_refuse_compressed]}
+            hooks: Any = {
+                "request": [_guard_async] if security.listener == "own" else [],
+                "response": [_refuse_compressed],
+            }
             settings = _settings(security, self._encryption) | {"event_hooks": hooks}
             connect = partial(
                 httpx.AsyncClient, base_url=_split_login(self._url)[0], transport=self._transport, **settings
