@@ -148,7 +148,7 @@ class MachineMeter:
             return MemoryReading(
                 total_bytes=memory.total_bytes,
                 available_bytes=memory.available_bytes,
-                lent_bytes=(int(status.partition(b"RssShmem:")[2].split()[0]) << 10) + unmapped_bytes,
+                lent_bytes=(int(status.partition(b"\nRssShmem:")[2].split()[0]) << 10) + unmapped_bytes,
                 stalled=measure_stalls(self._root),
                 battery=self._battery,
                 cap_bytes=self._read_cap(),

@@ -1,6 +1,7 @@
 """The addresses of this machine's network interfaces, without those that lead to its own containers."""
 
 import fcntl
+import os
 import re
 import socket
 import struct
@@ -43,10 +44,10 @@ def _names(wanted: str | None) -> list[str]:
 
 def _of_ipv6(names: list[str]) -> Iterator[tuple[str, IPv6Address]]:
     try:
-        lines = _IPV6_ADDRESSES.read_text().splitlines()
+        lines = _IPV6_ADDRESSES.read_bytes().splitlines()
     except OSError:
         return  # The kernel has no IPv6.
     for line in lines:
-        digits, _, _, _, flags, name = line.split()
+        digits, _, _, _, flags, name = map(os.fsdecode, line.split())
         if name in names and not int(flags, 16) & _UNUSABLE:
             yield name, IPv6Address(bytes.fromhex(digits))

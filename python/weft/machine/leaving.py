@@ -24,7 +24,7 @@ _LOOK_S: Final = 0.2
 _STALLED_S: Final = 60.0
 """Memory of which nothing moves for so long, because a lender or a program does not answer, counts as staying here."""
 _NAMES_MAX: Final = 5
-_EXTENT_NAME: Final = "/memfd:weft-extent"
+_EXTENT_NAME: Final = b"/memfd:weft-extent"
 
 
 def keep_region_memory(pid: int, node_id: str, settings: config.MachineSettings) -> None:
@@ -128,6 +128,6 @@ def _has_extents(pid: int) -> bool:
     """Whether a process that `weft up` started has memory of regions, as the kernel lists it."""
     try:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-        return any(_EXTENT_NAME in Path(f"/proc/{child}/maps").read_text() for child in children)
+        return any(_EXTENT_NAME in Path(f"/proc/{child}/maps").read_bytes() for child in children)
     except OSError:
         return True  # It cannot be ruled out.

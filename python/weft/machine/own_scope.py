@@ -4,6 +4,7 @@ Desktop terminals and tmux put each shell into a scope. When the kernel OOM-kill
 all others. A node is the first to be killed, on purpose, and would take the owner's job in the same terminal with it.
 """
 
+import os
 import subprocess
 from pathlib import Path
 from typing import Final
@@ -15,7 +16,7 @@ _TRY_S: Final = 5.0
 def in_own_scope(cgroups: Path = Path("/proc/self/cgroup")) -> tuple[str, ...]:
     """The words before a command that run it in a new scope; none where that is not needed or not possible."""
     try:
-        paths = [line.split(":", 2)[-1] for line in cgroups.read_text().splitlines()]
+        paths = [line.split(":", 2)[-1] for line in os.fsdecode(cgroups.read_bytes()).split("\n")]
     except OSError:
         return ()
     if not any(map(_is_terminal_scope, paths)):

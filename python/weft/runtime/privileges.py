@@ -24,5 +24,5 @@ def has_seccomp_filter() -> bool:
 
 def _status(field: str) -> int:
     """A hexadecimal field of the process's status; 0 if this kernel lacks it."""
-    lines = Path("/proc/self/status").read_text().splitlines()
-    return next((int(line.split()[1], 16) for line in lines if line.startswith(f"{field}:")), 0)
+    lines = Path("/proc/self/status").read_bytes().split(b"\n")  # The process's name may be any bytes.
+    return next((int(line.split()[1], 16) for line in lines if line.startswith(f"{field}:".encode())), 0)

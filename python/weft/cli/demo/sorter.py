@@ -106,8 +106,9 @@ def _sum(values: "numpy.typing.NDArray[numpy.uint64]") -> int:
 
 def _own_bytes() -> int:
     """The process's memory, without mapped files. Without userfaultfd, a region's pages count as shared memory."""
-    status = Path("/proc/self/status").read_text()
-    return sum(int(status.partition(name)[2].split()[0]) << 10 for name in ("RssAnon:", "RssShmem:") if name in status)
+    status = Path("/proc/self/status").read_bytes()
+    fields = (b"\nRssAnon:", b"\nRssShmem:")
+    return sum(int(status.partition(field)[2].split()[0]) << 10 for field in fields if field in status)
 
 
 if __name__ == "__main__":

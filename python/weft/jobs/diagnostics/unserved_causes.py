@@ -24,7 +24,7 @@ _OPEN_FILES_MIN: Final = 32
 def find_cause(process: Path, *, is_connected: bool) -> str | None:
     """Why most of the memory of the process with this folder in /proc is not served; None if it has exited."""
     try:
-        maps = (process / "smaps").read_text(errors="replace")
+        maps = (process / "smaps").read_text(errors="replace", newline="\n")
         if not maps:
             return None
         if (obstacle := find_obstacle_in_file((process / "exe").resolve())) is not None:

@@ -63,7 +63,7 @@ def end(device: Path) -> None:
 
 def are_full() -> bool:
     """Whether nearly all of this machine's swap areas are in use."""
-    sizes = [line.split()[-3:-1] for line in Path("/proc/swaps").read_text().splitlines()[1:]]
+    sizes = [line.split()[-3:-1] for line in Path("/proc/swaps").read_bytes().split(b"\n")[1:-1]]
     return sum(int(used) for _, used in sizes) > _FULL * sum(int(size) for size, _ in sizes)
 
 
@@ -72,7 +72,7 @@ def devices_on(file: Path) -> list[Path]:
     found = []
     for backing in Path("/sys/block").glob("loop*/loop/backing_file"):
         with contextlib.suppress(OSError):
-            if backing.read_text().rstrip("\n") == str(file):
+            if backing.read_bytes().removesuffix(b"\n") == bytes(file):
                 found.append(Path("/dev") / backing.parts[3])
     return found
 

@@ -21,7 +21,7 @@ def is_zswap_enabled(root: Path = Path("/")) -> bool:
 
 def zswap_limit_bytes(local_bytes: int, root: Path = Path("/")) -> int:
     """The same share of `local_bytes` as zswap has of the machine; 0 if it is off or not charged to cgroups."""
-    options = [word.partition("=") for word in (root / "proc/cmdline").read_text().split()]
+    options = [word.partition("=") for word in (root / "proc/cmdline").read_text(errors="replace").split()]
     is_charged = not any(name == "cgroup.memory" and "nokmem" in value.split(",") for name, _, value in options)
     if not is_zswap_enabled(root) or not is_charged:
         return 0
