@@ -34,7 +34,7 @@ def read_authorities(env: Mapping[str, str]) -> ssl.SSLContext | None:
                 variable="SSL_CERT_FILE",
             )
         try:
-            context.load_verify_locations(cadata="\n".join(found))
+            context.load_verify_locations(cadata="\n".join(found).encode("ascii", "replace").decode())
         except ssl.SSLError as error:
             raise Misconfigured(
                 f"SSL_CERT_FILE: a certificate in {file} is damaged: {error.reason}", variable="SSL_CERT_FILE"

@@ -9,7 +9,8 @@ import msgspec
 
 from weft.model.url_redaction import redact
 
-_SUSPECT: Final = re.compile(rb'://(?:[^"\\@?]|\\.){0,4096}+[@?]')
+_SUSPECT: Final = re.compile(rb'://(?:(?!://)[^"\\@?]|\\.){0,4096}+[@?]')
+"""An attempt ends where the next begins, so that no byte is scanned many times."""
 _STRING: Final = re.compile(rb'"(?:[^"\\]|\\.)*+"')
 
 

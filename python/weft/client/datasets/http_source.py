@@ -30,6 +30,7 @@ from weft.client.datasets.source import (
     machine_id,
 )
 from weft.client.datasets.url_source import NAMES_THIS_HOST, UrlSource
+from weft.model.decoding import decode_count
 from weft.model.url_redaction import redact
 from weft.runtime import forked_children
 
@@ -193,7 +194,7 @@ class _HttpFile:
             self._copy = body[0], now
             return os.preadv(body[0].fileno(), [into], offset)
         sent = _CONTENT_RANGE.match(response.headers.get("Content-Range", ""))
-        if (sent and int(sent[1]) != offset) or len(body) > len(into):
+        if (sent and decode_count(sent[1], offset) != offset) or len(body) > len(into):
             raise OSError(errno.EIO, "the server sent the wrong range; read the URL directly", redact(self._url))
         # A change is the caller's to handle, provided that `stat` shows it too. A proxy may have older content.
         if self._head is not None and not _is_same_version(response, self._head):

@@ -92,7 +92,7 @@ class FileVault:
         found: list[_Stored] = []
         error: Misconfigured | None = None
         for slot in (content[:slot_bytes], content[slot_bytes:]):
-            sealed = slot[_LENGTH.size :][: _LENGTH.unpack_from(slot)[0]] if slot else b""
+            sealed = slot[_LENGTH.size :][: _LENGTH.unpack_from(slot)[0]] if len(slot) > _LENGTH.size else b""
             if not sealed:
                 continue
             try:
@@ -104,7 +104,9 @@ class FileVault:
                 continue
             found.append(_Stored(_SERIAL.unpack_from(plaintext)[0], plaintext[_SERIAL.size :], slot_bytes))
         if not found:
-            raise error or Misconfigured(f"{self._directory / name} is empty; restore or remove it", variable="")
+            raise error or Misconfigured(
+                f"{self._directory / name} is empty or truncated; restore or remove it", variable=""
+            )
         return max(found)
 
 

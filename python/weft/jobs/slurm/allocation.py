@@ -13,7 +13,7 @@ from weft.runtime.command_failed import CommandFailed
 
 _ASK_S: Final = 30.0
 """Three times Slurm's default MessageTimeout."""
-_NODES_LINE: Final = re.compile(r"^\s+Nodes=(\S+) CPU_IDs=\S* Mem=(\d+)", re.MULTILINE)
+_NODES_LINE: Final = re.compile(r"^[ \t]+Nodes=(\S+) CPU_IDs=\S* Mem=(\d{1,18})\b", re.MULTILINE)
 _HOSTS: Final = re.compile(r"(?:[^,\[]|\[[^\]]*\])+")
 _SPAN: Final = r"\d{1,18}(?:-\d{1,18})?"
 _HOST_LIST: Final = re.compile(rf"(?:[^\[]|\[{_SPAN}(?:,{_SPAN})*+\])*+")
