@@ -20,9 +20,14 @@ def mask_credentials() -> None:
 def mask_argument(secret: str) -> None:
     """Overwrite each argument `SECRET`, and the value of each `--option=SECRET`, with asterisks."""
     value = os.fsencode(secret)
-    _rewrite(
-        lambda argument: argument.removesuffix(value) if value in (argument, argument.partition(b"=")[2]) else argument
-    )
+    # `mask_credentials` may have rewritten a part of it.
+    forms = (value, os.fsencode(redact(secret)).ljust(len(value), b"*"))
+
+    def shorten(argument: bytes) -> bytes:
+        is_secret = argument in forms or argument.partition(b"=")[2] in forms
+        return argument[: len(argument) - len(value)] if is_secret else argument
+
+    _rewrite(shorten)
 
 
 def _rewrite(shorten: Callable[[bytes], bytes]) -> None:

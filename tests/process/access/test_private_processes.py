@@ -36,6 +36,17 @@ def test_password_of_a_url_leaves_the_command_line(tmp_path, command):
     assert (PASSWORD in shown, "--coordinator=http://127.0.0.1" in shown) == (False, True)
 
 
+@pytest.mark.parametrize("invitation", [f"{PASSWORD}@host", f"{PASSWORD}@http://ada:login@host"])
+def test_secret_argument_is_masked_whole(invitation):
+    program = (
+        "import sys; from weft.runtime.command_line import *; mask_credentials(); mask_argument(sys.argv[1]); "
+        "print(open('/proc/self/cmdline').read())"
+    )
+    arguments = [sys.executable, "-c", program, invitation, f"--join={invitation}"]
+    shown = subprocess.check_output(arguments, text=True, timeout=DEADLINE_S).split("\0")
+    assert shown[3:5] == ["*" * len(invitation), f"--join={'*' * len(invitation)}"]
+
+
 def run_job(folder, *arguments, **variables):
     """`weft job` on one node. Its srun records its arguments, and runs the lender here."""
     (folder / "srun").write_text(
