@@ -13,6 +13,7 @@ use weft_paging::tier_size::TierSize;
 use weft_sys::clock;
 
 use crate::compressed::incompressible::Incompressible;
+use crate::compressed::read_rate::ReadRate;
 use crate::compressed::records::{Record, Records};
 use crate::compressed::refaults::Refaults;
 use crate::residency::budget::Budget;
@@ -69,6 +70,7 @@ pub(crate) struct Tier {
     candidates: u32,
     /// Whether lenders hold compressed pages, whose reads say nothing about the link's bandwidth.
     has_sent_packed: bool,
+    read_rate: ReadRate,
     /// The pages of the budget that it has taken.
     charged: u64,
     incompressible: Incompressible,
@@ -92,6 +94,7 @@ impl Tier {
             misses: 0,
             candidates: 0,
             has_sent_packed: false,
+            read_rate: ReadRate::default(),
             charged: 0,
             incompressible: Incompressible::default(),
             refaults: Refaults::default(),
@@ -166,10 +169,13 @@ impl Tier {
         self.misses += pages;
     }
 
-    /// A lender has returned `pages` in this time. It is zero if that took one turn of the event loop.
+    /// A lender has returned `pages` in this time.
     pub fn note_read(&mut self, pages: u32, took: Duration) {
-        if u64::from(pages) >= BATCH_PAGES && !took.is_zero() && !self.has_sent_packed {
-            self.policy.note_transfer(u64::from(pages) * PAGE_BYTES, took);
+        if u64::from(pages) >= BATCH_PAGES
+            && !self.has_sent_packed
+            && let Some((bytes, busy)) = self.read_rate.note(u64::from(pages) * PAGE_BYTES, took, clock::now())
+        {
+            self.policy.note_transfer(bytes, busy);
         }
     }
 
