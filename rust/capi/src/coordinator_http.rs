@@ -38,6 +38,10 @@ pub struct CoordinatorHttp {
     failover: Mutex<Failover>,
     /// Without one, it is derived from the current secret.
     token: Option<String>,
+    /// Whether a derived token may go to loopback unverified, where any user may listen.
+    trusts_loopback: bool,
+    /// Whether a coordinator on loopback has asked for that token, so that it must prove that it has the secret.
+    verifies_loopback: AtomicBool,
 }
 
 impl CoordinatorHttp {
@@ -45,15 +49,20 @@ impl CoordinatorHttp {
     pub fn new(urls: &str, secret: &[u8]) -> Result<Self, String> {
         let tokens = variables::text_of("WEFT_TOKENS")?;
         let token = tokens.split(',').map(str::trim).find(|token| !token.is_empty()).map(str::to_owned);
+        let is_on = variables::switch("WEFT_ENCRYPTION")?;
+        let is_secret_given =
+            !variables::text_of("WEFT_SECRET")?.is_empty() || !variables::text_of("WEFT_SECRET_FILE")?.is_empty();
         Ok(Self {
             failover: Mutex::new(Failover::new(urls)?),
             agent: config_with(RootCerts::PlatformVerifier).into(),
             encrypted_agent: Mutex::default(),
             keyring: Keyring::of_process(secret),
             encryption: variables::encryption(secret)?,
-            follows: variables::switch("WEFT_ENCRYPTION")?.is_none(),
+            follows: is_on.is_none(),
             has_answered: AtomicBool::new(false),
             token,
+            trusts_loopback: is_on == Some(false) && is_secret_given,
+            verifies_loopback: AtomicBool::new(false),
         })
     }
 
@@ -113,22 +122,39 @@ impl CoordinatorHttp {
         let token = self.token.clone().unwrap_or_else(|| weft_wire::http_token(&self.keyring.current().secret));
         let is_known = self.has_answered.load(Ordering::Relaxed) || self.encryption.is_required() || !self.follows;
         if !is_known && url.starts_with("http://") && !is_loopback(url) {
-            self.exchange(url, Request::get(format!("{url}/health")).body(&[][..])?, timeout)?;
+            self.exchange(url, Request::get(format!("{url}/health")).body(&[][..])?, false, timeout)?;
         }
-        let mut request = Request::builder().method(method).uri(format!("{url}{path}"));
-        if !body.is_empty() {
-            request = request.header("content-type", "application/json");
+        let request = || {
+            let request = Request::builder().method(method).uri(format!("{url}{path}"));
+            if body.is_empty() { request } else { request.header("content-type", "application/json") }
+        };
+        let (is_required, is_guarded) = (self.encryption.is_required(), self.is_guarded(url));
+        if is_guarded && !is_required && !self.verifies_loopback.load(Ordering::Relaxed) {
+            // A coordinator on loopback serves its own user without a token.
+            let answer = self.exchange(url, request().body(body)?, false, timeout)?;
+            if answer.status() != StatusCode::UNAUTHORIZED {
+                return Ok(answer);
+            }
+            self.verifies_loopback.store(true, Ordering::Relaxed);
         }
-        self.exchange(url, request.header("authorization", format!("Bearer {token}")).body(body)?, timeout)
+        let authorized = request().header("authorization", format!("Bearer {token}")).body(body)?;
+        self.exchange(url, authorized, is_guarded || is_required, timeout)
     }
 
+    /// Whether the secret's token would go to a port that another local user may hold.
+    fn is_guarded(&self, url: &str) -> bool {
+        url.starts_with("http://") && is_loopback(url) && self.token.is_none() && !self.trusts_loopback
+    }
+
+    /// With `verifies`, an http:// coordinator is reached through TLS, and must have the secret.
     fn exchange(
         &self,
         url: &str,
         mut request: Request<&[u8]>,
+        verifies: bool,
         timeout: Duration,
     ) -> Result<Response<Body>, ureq::Error> {
-        let is_wrapped = self.encryption.is_required() && url.starts_with("http://");
+        let is_wrapped = verifies && url.starts_with("http://");
         let address = request.uri().clone();
         if is_wrapped {
             let target = address.path_and_query().map_or("/", |target| target.as_str());
@@ -161,10 +187,15 @@ impl CoordinatorHttp {
     }
 
     fn explain(&self, url: &str, error: &ureq::Error) -> String {
-        let is_refused = self.encryption.is_required() && error.to_string().contains("invalid peer certificate");
-        if is_refused && url.starts_with("http://") {
+        if error.to_string().contains("invalid peer certificate") && url.starts_with("http://") {
             return format!(
                 "the coordinator at {url} has a different secret; `weft join` there prints the correct one"
+            );
+        }
+        if self.is_guarded(url) && self.verifies_loopback.load(Ordering::Relaxed) && !self.encryption.is_required() {
+            return format!(
+                "the token was not sent to {url}, which did not prove through TLS that it has the secret: {error}. Stop \
+                 that program, or set WEFT_COORDINATOR; if you trust it, set WEFT_SECRET and WEFT_ENCRYPTION=off"
             );
         }
         format!("cannot reach the coordinator at {url}: {error}")
