@@ -33,7 +33,7 @@ static void take(char *block) {
     CHECK(madvise(moves ? staging : block, BLOCK, MADV_DONTNEED) == 0);
 }
 
-static void *agent(void *block) {
+static void *evictor(void *block) {
     while (read(ends[1], &block, sizeof block) > 0) take(block), CHECK(write(ends[1], "", 1) == 1);
     return NULL;
 }
@@ -69,7 +69,7 @@ int main(int count, char **words) {
     CHECK(ioctl(uffd, UFFDIO_API, &(struct uffdio_api){UFFD_API, 0, 0}) == 0);
     CHECK(ioctl(uffd, UFFDIO_REGISTER, &(struct uffdio_register){{(long)data, bytes + BLOCK}, UFFDIO_REGISTER_MODE_MISSING, 0}) == 0);
     if (is_process && fork() == 0) return pager(NULL), 0;
-    CHECK(pthread_create(&thread, NULL, is_process ? agent : pager, NULL) == 0);
+    CHECK(pthread_create(&thread, NULL, is_process ? evictor : pager, NULL) == 0);
     for (long at = 0; at < bytes; at += PAGE) ((volatile char *)data)[at] = 1;
     wait(NULL);
     printf("%.2f\n", (cpu_us(RUSAGE_SELF) + cpu_us(RUSAGE_CHILDREN)) / (bytes / PAGE));

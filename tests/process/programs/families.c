@@ -246,7 +246,7 @@ static void other_network(void) {
     _exit(zero_pages(data, BYTES) != 0);
 }
 
-/* A new user namespace needs the agent to leave, and then to rejoin through a socket that the sandbox hides. */
+/* A new user namespace needs the eviction thread to leave, and then to rejoin through a socket that the sandbox hides. */
 static void nested_sandbox(void) {
     int status;
     if (fork() == 0) {
@@ -266,8 +266,8 @@ static void close_all_and_read(void) {
     CHECK(zero_pages(data, BYTES) == 0);
 }
 
-/* After a new PID namespace, a process can start no thread, and so no agent. */
-static void without_agent(const char *how) {
+/* After a new PID namespace, a process can start no thread, and so no eviction thread. */
+static void without_evictor(const char *how) {
     if (fork()) return await_children();
     if (strcmp(how, "exit") == 0) atexit(close_all_and_read), pthread_exit(NULL);
     if (unshare(CLONE_NEWUSER | CLONE_NEWPID)) _exit(dprintf(1, "no namespace\n") < 0);
@@ -283,7 +283,7 @@ static int thread_count(void) {
 
 static void fail_as_handler(void) { CHECK(!"a fork handler has run"); }
 
-/* The child's second thread is its agent, which keeps it from reading zeros whoever is killed. */
+/* The child's second thread is its eviction thread, which keeps it from reading zeros whoever is killed. */
 static void fork_without_handlers(void) {
     pid_t (*bare_fork)(void) = dlsym(RTLD_DEFAULT, "_Fork");
     pid_t child = bare_fork();
@@ -344,7 +344,7 @@ static void no_free_descriptor(void) {
     await_children();
 }
 
-/* A child that has joined the job has a second thread, its agent. */
+/* A child that has joined the job has a second thread, its eviction thread. */
 static void child_has_joined(void) {
     for (int round = 0; round < 20; round++) {
         pid_t child = fork();
@@ -397,7 +397,7 @@ int main(int count, char **words) {
     ON("failed-forks") failed_forks();
     ON("other-network") other_network();
     ON("nested-sandbox") nested_sandbox();
-    ON("without-agent") without_agent(words[2]);
+    ON("without-evictor") without_evictor(words[2]);
     ON("killed") orphan(getpid(), 0, 0);
     ON("killed-at-once") orphan(getpid(), 1, 0);
     ON("supervisor-killed") orphan(getppid(), 0, count > 2);

@@ -54,7 +54,7 @@ static char *take(long piece) {
     return map(NULL, PIECE, BOTH, 0);
 }
 
-/* Moves, drops and replaces pieces while they are evicted and fetched. Raw calls do not wait for the agent. */
+/* Moves, drops and replaces pieces while they are evicted and fetched. Raw calls do not wait for the eviction thread. */
 static void *race(void *first) {
     unsigned seed = (long)first;
     for (int round = 0, is_raw = IS("raw-races"); round < 3000; round++) {

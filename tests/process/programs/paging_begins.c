@@ -1,4 +1,4 @@
-/* A child makes the job exceed its limit. The parent's agent then registers many mappings, while a thread makes system calls. */
+/* A child makes the job exceed its limit. The parent's eviction thread then registers many mappings, while a thread makes system calls. */
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>

@@ -101,7 +101,7 @@ def test_child_dies_with_a_message_when_weft_run_is_killed(pool, program, forks,
 
 def test_child_of_a_raw_clone_never_reads_zeros(pool, program):
     lines = output_of(pool, program, "raw-clone")
-    # The gate ends paging instead. A child that is served has no agent, so it exceeds the limit.
+    # The gate ends paging instead. A child that is served has no eviction thread, so it exceeds the limit.
     cause = "it uses `clone`" if needs_gate() else "cannot be evicted"
     assert [line for line in lines if cause not in line] == ["right"]
     assert needs_gate() <= len(lines) - 1 <= 1
@@ -113,14 +113,14 @@ def test_failed_forks_leave_no_threads_behind(pool, program):
 
 @pytest.mark.skipif(needs_gate(), reason="the gate ends paging instead")
 @pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["reported", "announced"])
-def test_fork_without_handlers_gives_the_child_an_agent_or_fails(pool, program, forks):
+def test_fork_without_handlers_gives_the_child_an_evictor_or_fails(pool, program, forks):
     if not hasattr(ctypes.CDLL(None), "_Fork"):
         pytest.skip("needs glibc 2.34")
     refusal, *rest = output_of(pool, *forks, program, "without-handlers")
     assert ("cannot call `_Fork`" in refusal, "call `fork`" in refusal, rest) == (True, True, ["right"])
 
 
-def test_exit_handlers_keep_the_userfaultfd_after_the_agent_has_exited(pool, program):
+def test_exit_handlers_keep_the_userfaultfd_after_the_evictor_has_exited(pool, program):
     assert output_of(pool, program, "last-thread-exits") == ["right"]
 
 
@@ -130,10 +130,10 @@ def skip_without_namespaces():
 
 
 @pytest.mark.parametrize("how", ["exit", "unshare"])
-def test_process_without_agent_and_descriptors_dies_with_weft_run_and_its_watchdog(pool, program, how):
+def test_process_without_evictor_and_descriptors_dies_with_weft_run_and_its_watchdog(pool, program, how):
     if how == "unshare":
         skip_without_namespaces()
-    job = start(pool, program, "without-agent", how)
+    job = start(pool, program, "without-evictor", how)
     job.line_with("closed", WHOLE_S)
     [watchdog] = [pid for pid in descendants(job.pid) if "$NOTICE" in Path(f"/proc/{pid}/cmdline").read_text()]
     os.kill(watchdog, signal.SIGKILL)
@@ -145,12 +145,12 @@ def test_process_without_agent_and_descriptors_dies_with_weft_run_and_its_watchd
     assert [line for line in job.lines if "weft:" not in line] == ["closed"]
 
 
-def test_process_without_agent_survives_its_exec(pool, program):
+def test_process_without_evictor_survives_its_exec(pool, program):
     skip_without_namespaces()
-    assert [line for line in output_of(pool, program, "without-agent", "exec") if "weft:" not in line] == ["right"]
+    assert [line for line in output_of(pool, program, "without-evictor", "exec") if "weft:" not in line] == ["right"]
 
 
-def test_process_with_evicted_memory_is_stopped_if_its_agent_cannot_rejoin(pool, program):
+def test_process_with_evicted_memory_is_stopped_if_its_evictor_cannot_rejoin(pool, program):
     lines = output_of(pool, program, "nested-sandbox")
     if "no namespace" in lines:
         pytest.skip("this user may not create namespaces")

@@ -139,7 +139,7 @@ def test_calls_race_with_ordinary_eviction(pool, program):
     assert output_of(pool, *command) == native
 
 
-def test_request_for_the_agent_does_not_deadlock_while_paging_begins(pool, tmp_path):
+def test_request_for_the_evictor_does_not_deadlock_while_paging_begins(pool, tmp_path):
     subprocess.run(["cc", "-pthread", PROGRAMS / "paging_begins.c", "-o", tmp_path / "begins"], check=True)
     lines = output_of(pool, "timeout", "-s", "KILL", "100", str(tmp_path / "begins"), mode="stress", local="48MiB")
     assert [line for line in lines if "the local memory limit is exceeded" not in line] == ["4000"]

@@ -1,7 +1,7 @@
 """Ends a job with a message if `weft run` is killed. A shell does that when its pipe from this process closes.
 
-The kernel kills each process that has an agent. The shell kills the others, and until then keeps their userfaultfds
-open, so that they read no zeros (`rust/run/server/src/watchdog.rs`).
+The kernel kills each process that has an eviction thread. The shell kills the others, and until then keeps their
+userfaultfds open, so that they read no zeros (`rust/run/server/src/watchdog.rs`).
 
 `weft run` can be the victim of an OOM kill itself, so it keeps an explanation ready in a file that the shell inherits.
 """

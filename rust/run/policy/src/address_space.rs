@@ -121,7 +121,7 @@ pub struct AddressSpace {
     pub read_only: RangeSet<u64>,
     /// The pages whose content a forked child does not get.
     pub wiped: RangeSet<u64>,
-    /// Whether nothing can evict its pages now: it is stopped, or has no agent.
+    /// Whether nothing can evict its pages now: it is stopped, or has no eviction thread.
     pub is_unresponsive: bool,
     /// How many writable pages it may map while the job is not paged.
     pub(crate) reserved: u64,

@@ -1,7 +1,8 @@
-//! Orders the kernel's events against an agent that is removing pages from the same address space.
+//! Orders the kernel's events against an eviction thread that is removing pages from the same address space.
 //!
-//! The library's `madvise`, `munmap` and `mremap` wait for the agent, but raw system calls do not. Eviction by copying also
-//! causes a remove event itself, and events do not name their thread. So the first one for a page counts as the agent's.
+//! The library's `madvise`, `munmap` and `mremap` wait for the eviction thread, but raw system calls do not. Eviction by copying
+//! also causes a remove event itself, and events do not name their thread. So the first one for a page counts as the eviction
+//! thread's.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -41,7 +42,7 @@ pub fn batch_of(victims: impl Iterator<Item = Pages>) -> Vec<Pages> {
 pub struct Removal {
     parts: Vec<Part>,
     /// In order: the events for these pages, and all after a move. Each has the position of its part, and the bit of its page if
-    /// it may be the agent's own.
+    /// it may be the eviction thread's own.
     deferred: Vec<(Event, usize, u64)>,
 }
 
@@ -55,7 +56,7 @@ struct Part {
 }
 
 impl Removal {
-    /// The agent may cause a remove event for each of these pages. Their blocks are in ascending order.
+    /// The eviction thread may cause a remove event for each of these pages. Their blocks are in ascending order.
     pub fn new(pages: impl IntoIterator<Item = Pages>) -> Self {
         let parts: Vec<_> =
             pages.into_iter().map(|pages| Part { pages, reported: 0, repeated: 0, has_moved: false }).collect();
@@ -63,8 +64,8 @@ impl Removal {
         Self { parts, deferred: Vec::new() }
     }
 
-    /// For each block, those that the program is dropping, and whether it has moved or unmapped any. The agent must leave the
-    /// former, because the program may write to them after `MADV_FREE`.
+    /// For each block, those that the program is dropping, and whether it has moved or unmapped any. The eviction thread must
+    /// leave the former, because the program may write to them after `MADV_FREE`.
     pub fn changes(&self) -> impl Iterator<Item = (u64, bool)> {
         self.parts.iter().map(|part| (part.repeated, part.has_moved))
     }
@@ -110,8 +111,8 @@ impl Removal {
         rest
     }
 
-    /// Ends it, given the pages at each position for which the agent has caused an event. Returns the events to apply after its
-    /// result.
+    /// Ends it, given the pages at each position for which the eviction thread has caused an event. Returns the events to apply
+    /// after its result.
     pub fn finish(self, caused: impl Fn(usize) -> u64) -> impl Iterator<Item = Event> {
         self.deferred
             .into_iter()

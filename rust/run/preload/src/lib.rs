@@ -5,12 +5,12 @@
 //!  malloc ──► jemalloc ──┐
 //!                        ├──► tracking ──► job: phase, mappings, barrier ──mailbox──► the pager, in `weft run`
 //!  mmap, sbrk, BSS ──────┘                  ▲                                              │
-//!  fork ────────────────────────────────► agent ◄───────────────orders────────────────────┘
+//!  fork ───────────────────────────────► evictor ◄──────────────orders────────────────────┘
 //! ```
 //!
-//! A process that stays small has no agent, and a job that fits its limit takes no fault in the pager.
+//! A process that stays small has no eviction thread, and a job that fits its limit takes no fault in the pager.
 
-mod agent;
+mod evictor;
 mod exec;
 mod fork;
 mod gate;

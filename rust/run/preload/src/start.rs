@@ -14,7 +14,7 @@ use crate::job::state::{Access, Job, STATE};
 use crate::job::thread_count;
 use crate::runtime::{c_library, obstacles, other_allocator, own_mappings, releasing_calls, threads, variables};
 use crate::tracking::HAS_GROWN_EARLY;
-use crate::{agent, exec, fork, gate, next_function, static_memory, tracking};
+use crate::{evictor, exec, fork, gate, next_function, static_memory, tracking};
 
 #[used]
 #[unsafe(link_section = ".init_array")]
@@ -100,6 +100,6 @@ fn read_job(setting: &str) -> Option<Job> {
 
 extern "C" fn end_thread(_: *mut c_void) {
     if thread_count::subtract() {
-        agent::dismiss_for_exit();
+        evictor::dismiss_for_exit();
     }
 }

@@ -10,7 +10,7 @@ use weft_run_protocol::Request;
 use crate::job::mappings::Flags;
 use crate::job::state::{Phase, Process, STATE};
 use crate::runtime::own_mappings::{self, Zone};
-use crate::{agent, gate};
+use crate::{evictor, gate};
 
 /// A process joins the job above this size. Shells and small tools stay below, and get neither a thread nor the gate.
 const JOINS_ABOVE_BYTES: u64 = 8 << 20;
@@ -86,7 +86,7 @@ pub fn note_size(process: &mut Process) {
     let bytes = process.mappings.content_bytes();
     let Some(job) = STATE.job.get() else { return HAS_GROWN_EARLY.store(bytes > JOINS_ABOVE_BYTES, Ordering::Relaxed) };
     if process.phase == Phase::Small && bytes > JOINS_ABOVE_BYTES && job.is_owner() {
-        match gate::arm().and_then(|()| agent::start(process, agent::Origin::New)) {
+        match gate::arm().and_then(|()| evictor::start(process, evictor::Origin::New)) {
             Ok(_) => process.phase = Phase::Native { reserved_bytes: 0 },
             Err(cause) => process.stay_local(cause),
         }

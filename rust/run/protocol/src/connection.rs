@@ -15,7 +15,8 @@ use serde::de::DeserializeOwned;
 const MESSAGE_BYTES_MAX: usize = 256;
 const FILES_MAX: usize = 5;
 
-/// One end. An agent's blocks for as long as the pager exists, which may be stopped; the pager's never blocks.
+/// One end. An eviction thread's blocks for as long as the pager exists, which may be stopped; the pager's never
+/// blocks.
 #[derive(Debug)]
 pub struct Connection(pub OwnedFd);
 

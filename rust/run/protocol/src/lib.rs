@@ -1,6 +1,6 @@
 //! How the processes of a job talk to its pager.
 //!
-//! * A process's *agent* thread has a [`Connection`], over which it joins the job and takes [`Order`]s.
+//! * A process's *eviction thread* has a [`Connection`], over which it joins the job and takes [`Order`]s.
 //! * The program's own threads have no descriptor, because the program could close it. They post [`Request`]s in the
 //!   [`Mailbox`], and wake the pager with a userfaultfd event.
 //!

@@ -78,7 +78,7 @@ pub struct Mailbox {
 unsafe impl Sync for Mailbox {}
 
 impl Mailbox {
-    /// Where the agent puts the block with this position in a batch.
+    /// Where the eviction thread puts the block with this position in a batch.
     pub fn block(&self, position: usize) -> Span {
         // SAFETY: a mailbox stays mapped while either side uses it.
         unsafe { Span::from_raw(self.blocks[position].get().cast(), BLOCK_BYTES) }
@@ -138,7 +138,7 @@ impl Mailbox {
         self.events.open();
     }
 
-    /// The same for one block, once the pager is not reading. If that dies, the kernel kills the calling agent.
+    /// The same for one block, once the pager is not reading. If that dies, the kernel kills the calling eviction thread.
     pub fn changes(&self, position: usize) -> (u64, bool) {
         while self.events.wait(&CHECKED) {}
         (self.changes[position].0.load(SeqCst), self.changes[position].1.load(SeqCst))

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Proves that a process belongs to the job. It is in the job's environment, which other users cannot read.
 pub type Token = [u8; 32];
 
-/// How agents remove pages.
+/// How eviction threads remove pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Method {
     /// With `UFFDIO_MOVE`.
@@ -26,7 +26,7 @@ pub enum Report {
     NeedsDevice,
     /// Comes with one end of a socket pair, the *lifeline*: if the pager closes it, the kernel kills the process. It also comes
     /// with a userfaultfd, unless the pager has that of the `known` address space already.
-    Join { control_area: u64, agent_thread: u32, known: Option<u64> },
+    Join { control_area: u64, evictor_thread: u32, known: Option<u64> },
     /// The program's mappings do not change until [`Order::Unlock`].
     Locked,
     /// The program is changing them, or forks.
@@ -42,13 +42,13 @@ pub enum Report {
 pub struct Outcome {
     /// These are in the mailbox.
     pub removed: u64,
-    /// The agent has caused a remove event for these.
+    /// The eviction thread has caused a remove event for these.
     pub caused: u64,
     /// These were not there.
     pub absent: u64,
 }
 
-/// From the pager to an agent.
+/// From the pager to an eviction thread.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Order {
     /// The token is right.
@@ -75,11 +75,11 @@ pub enum Order {
     Unlock,
     /// Make a lost page raise SIGBUS, on a kernel without `UFFDIO_POISON`.
     Poison { address: u64 },
-    /// End the agent.
+    /// End the eviction thread.
     Exit,
 }
 
-/// The response to a request that needs the agent, if that is busy. The request may be repeated.
+/// The response to a request that needs the eviction thread, if that is busy. The request may be repeated.
 pub const DECLINED: u64 = u64::MAX;
 
 /// From a thread of the program to the pager, which responds with a number.
@@ -100,7 +100,7 @@ pub enum Request {
     /// Fetch all pages, and stop paging the process.
     Release,
     /// Send [`Order::Exit`]. This and the next one may be [`DECLINED`].
-    DismissAgent,
+    DismissEvictor,
     /// For the gate's stress mode: evict all that can be.
     EvictAll,
 }

@@ -1,4 +1,4 @@
-//! Mutated messages, as the pager and the agents receive them.
+//! Mutated messages, as the pager and the eviction threads receive them.
 
 #![allow(missing_docs)]
 
@@ -26,7 +26,7 @@ fn fuzz_messages<T: Debug + DeserializeOwned + PartialEq + Serialize>(messages: 
 fn fuzz_reports() {
     fuzz_messages(&[
         Report::Hello { token: [7; 32], parent: Some(1), is_known: true },
-        Report::Join { control_area: 1 << 40, agent_thread: 4711, known: None },
+        Report::Join { control_area: 1 << 40, evictor_thread: 4711, known: None },
         Report::Removed(vec![Outcome { removed: u64::MAX, caused: 1, absent: 0 }; ROUND_BLOCKS]),
     ]);
 }

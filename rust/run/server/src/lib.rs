@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!  process ──faults, events──► pager ──► weft-run-policy: budget, page tables, slots
-//!    agent ◄──remove pages───    │  └──► storage: compressed tier ──► writeback ──► regions on lenders
+//!  evictor ◄──remove pages───    │  └──► storage: compressed tier ──► writeback ──► regions on lenders
 //!                                └─────► supervisor: Python, with the leases and the messages
 //! ```
 //!
 //! One thread runs the event loop, and never blocks on a process or a lender. It makes every decision. The *shards* do the
 //! work on content: each has a thread that installs, hashes and compresses, one that reads from lenders, one that writes to them,
-//! and one in the agent. With a single shard, the event loop does the first two itself.
+//! and one that removes pages in the process. With a single shard, the event loop does the first two itself.
 
 mod pager;
 mod process;

@@ -1,4 +1,4 @@
-//! The pager's handles on one process, and the state of its agent.
+//! The pager's handles on one process, and the state of its eviction thread.
 
 use std::io::{self, Write};
 use std::ops::{Deref, Range};
@@ -16,7 +16,8 @@ use weft_sys::uffd::{Uffd, Why};
 use crate::procfs::Procfs;
 use crate::watched::Watched;
 
-/// The faults that are admitted for a new process, and each time that its agent finds it busy. A fork needs a few dozen.
+/// The faults that are admitted for a new process, and each time that its eviction thread finds it busy. A fork needs a
+/// few dozen.
 pub const OVERDRAFT: u32 = 32;
 
 pub struct Process {
@@ -28,15 +29,16 @@ pub struct Process {
     /// These three are absent in the child of a raw `clone`. Its faults are served, but nothing is evicted from it.
     pub mailbox: Option<SharedMailbox>,
     pub procfs: Option<Procfs>,
-    pub agent: Option<Agent>,
+    pub evictor: Option<Evictor>,
     pub step: Step,
-    /// The most threads that its agent was told to have.
+    /// The most threads that it was told to remove pages with.
     pub evictors: usize,
-    /// Since when its agent has owed a response, or has been absent.
+    /// Since when its eviction thread has owed a response, or has been absent.
     pub silent_since: Option<Instant>,
     /// The request for which one of its threads waits.
     pub task: Option<Task>,
-    /// How many of its faults may exceed the budget, because the faulting thread may be what its agent waits for.
+    /// How many of its faults may exceed the budget, because the faulting thread may be what its eviction thread waits
+    /// for.
     pub overdraft: u32,
     /// Whether the kernel has refused an install in this turn.
     pub must_retry: bool,
@@ -49,15 +51,15 @@ pub struct Process {
     pub evicted_pages: u64,
 }
 
-pub struct Agent {
+pub struct Evictor {
     /// `None` once it has closed that, and is about to close the lifeline.
     pub connection: Option<Watched<Connection>>,
-    /// Dropping this before the agent has closed its end kills the process.
+    /// Dropping this before the eviction thread has closed its end kills the process.
     pub lifeline: Watched<OwnedFd>,
     pub thread: u32,
 }
 
-/// Where an agent is in a round of evictions.
+/// Where an eviction thread is in a round of evictions.
 #[derive(Debug)]
 pub enum Step {
     Idle,
@@ -76,7 +78,7 @@ pub enum Task {
     EvictAll(Vec<Pages>),
     /// Fetch all evicted pages, from this one on.
     Release(u64),
-    DismissAgent,
+    DismissEvictor,
 }
 
 impl Process {
@@ -88,7 +90,7 @@ impl Process {
             parent,
             mailbox: None,
             procfs: None,
-            agent: None,
+            evictor: None,
             step: Step::Idle,
             evictors: 1,
             silent_since: Some(clock::now()),
@@ -103,17 +105,17 @@ impl Process {
     }
 
     pub fn connection(&self) -> Option<&Watched<Connection>> {
-        self.agent.as_ref()?.connection.as_ref()
+        self.evictor.as_ref()?.connection.as_ref()
     }
 
-    /// Returns whether it was sent. An agent that is gone is noticed by its lifeline.
+    /// Returns whether it was sent. An eviction thread that is gone is noticed by its lifeline.
     pub fn order(&self, order: Order) -> bool {
         self.connection().is_some_and(|connection| connection.send(order, &[]).is_ok())
     }
 
-    /// Gives its agent no more orders.
+    /// Gives its eviction thread no more orders.
     pub fn disconnect(&mut self) {
-        self.agent.iter_mut().for_each(|agent| agent.connection = None);
+        self.evictor.iter_mut().for_each(|evictor| evictor.connection = None);
         self.silent_since.get_or_insert_with(clock::now);
     }
 
@@ -140,7 +142,7 @@ impl Process {
         !self.removal().is_some_and(|removal| removal.blocks(block))
     }
 
-    /// Tells its agent what the kernel has reported during the current removal.
+    /// Tells its eviction thread what the kernel has reported during the current removal.
     pub fn publish_events(&self) {
         self.mailbox
             .iter()
@@ -153,10 +155,10 @@ impl Process {
 
     /// Kills it, because it could otherwise read wrong data.
     pub fn kill(&mut self, cause: &str) {
-        if self.agent.is_some() {
+        if self.evictor.is_some() {
             let _ = io::stderr().write_all(format!("weft: {} is killed, because {cause}\n", self.name).as_bytes());
         }
-        self.agent = None;
+        self.evictor = None;
         self.procfs
             .iter()
             .filter_map(|procfs| Pid::from_raw(procfs.pid))

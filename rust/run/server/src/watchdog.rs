@@ -1,4 +1,4 @@
-//! Keeps the userfaultfds of processes without an agent open if the pager dies, until the watchdog has killed them.
+//! Keeps the userfaultfds of processes without an eviction thread open if the pager dies, until the watchdog has killed them.
 //!
 //! The watchdog (`supervision/watchdog.py`) shares a socket that is connected to itself. A descriptor in its queue stays open.
 

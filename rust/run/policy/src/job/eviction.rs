@@ -53,7 +53,7 @@ impl Job {
     pub fn retry_unevictable(&mut self, id: SpaceId) -> bool {
         let is_at_limit = self.charged() + 2 * self.budget.reserve() + BATCH_PAGES > self.budget.limit;
         let (is_short, victims) = (self.is_short(), &mut self.space_mut(id).victims);
-        // On a slow machine, retries would otherwise take all of the agent's time while faults wait.
+        // On a slow machine, retries would otherwise take all of the eviction thread's time while faults wait.
         if is_short && victims.rank().is_some() && victims.taken < 4 * RETRIED_BLOCKS {
             return false;
         }

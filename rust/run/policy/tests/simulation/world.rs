@@ -30,7 +30,7 @@ pub struct World {
     pub sectors: Sectors,
     /// Reads in flight. They take their content when they complete, so a reused sector shows.
     pub loads: Vec<Load>,
-    /// A removal whose result the pager has not seen yet, with the content that the agent has taken.
+    /// A removal whose result the pager has not seen yet, with the content that the eviction thread has taken.
     removal: Option<(SpaceId, Removal, Vec<Taken>)>,
     lender: BTreeMap<Sector, u64>,
     pub faults: u64,

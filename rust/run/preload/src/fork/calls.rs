@@ -5,7 +5,7 @@ use std::io::ErrorKind::{ConnectionRefused, PermissionDenied};
 
 use super::file_limit::beyond_file_limit;
 use super::{child_start, deferred_signals};
-use crate::agent::joining::Welcome;
+use crate::evictor::joining::Welcome;
 use crate::job::state::{Access, Phase, Process};
 use crate::next_function::{DAEMON, FORK, FORK_WITHOUT_HANDLERS, FORKPTY};
 use crate::runtime::obstacles;
@@ -55,7 +55,7 @@ extern "C" fn fork() -> libc::pid_t {
 
 /// Forks without the program's fork handlers.
 ///
-/// A child with evicted pages needs an agent, and only the C library's `fork` leaves it able to start that thread.
+/// A child with evicted pages needs an eviction thread, and only the C library's `fork` leaves it able to start that thread.
 #[unsafe(export_name = "_Fork")]
 extern "C" fn fork_without_handlers() -> libc::pid_t {
     let Some(original) = FORK_WITHOUT_HANDLERS.if_found() else { return fork() };

@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use weft_run_protocol::Request;
 use weft_sys::call_pins;
 
-use crate::agent::joining::Welcome;
-use crate::agent::{self, Origin};
+use crate::evictor::joining::Welcome;
+use crate::evictor::{self, Origin};
 use crate::job::mappings::Flags;
 use crate::job::state::{Access, Membership, Phase, Process, STATE, job};
 use crate::job::thread_count;
@@ -155,7 +155,7 @@ fn take_over(process: &mut Process, announcement: Option<io::Result<Welcome>>) {
     gaps.into_iter().for_each(|(gap, _)| drop(process.mappings.remove(gap)));
     let parent = process.active_membership();
     thread_count::forget_other_threads();
-    (process.agent, process.membership, process.locks_future) = (None, None, false);
+    (process.evictor, process.membership, process.locks_future) = (None, None, false);
     if STATE.job.get().is_some() && parent.is_none_or(|parent| join(process, parent, announcement)) {
         job().claim();
         thread_count::count_only_this_thread();
@@ -170,9 +170,9 @@ fn join(process: &mut Process, parent: Membership, announcement: Option<io::Resu
     let welcome = announcement.unwrap_or_else(|| beyond_file_limit(Welcome::request_as_known));
     let welcome = welcome.map_err(|error| obstacles::explain(&error));
     let joined = welcome.and_then(|welcome| match reported {
-        Some(membership) => agent::start(process, Origin::Known(&welcome, membership)),
+        Some(membership) => evictor::start(process, Origin::Known(&welcome, membership)),
         None if parent.reports_forks => Err("`weft run` has exited".to_owned()),
-        None => agent::start(process, Origin::Announced(&welcome)),
+        None => evictor::start(process, Origin::Announced(&welcome)),
     });
     match joined {
         Ok(true) => process.start_paging(),

@@ -16,7 +16,7 @@ unsafe extern "C" fn mprotect(at: *mut c_void, len: size_t, protection: c_int) -
     unsafe { pkey_mprotect(at, len, protection, -1) }
 }
 
-/// This waits for the agent too: eviction by copying must be able to write to the pages that it leaves.
+/// This waits for the eviction thread too: eviction by copying must be able to write to the pages that it leaves.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pkey_mprotect(at: *mut c_void, len: size_t, protection: c_int, key: c_int) -> c_int {
     // As in the C library, -1 works on a kernel without keys too.

@@ -1,12 +1,12 @@
 //! The functions that start threads, and those that need a process to have only one.
 //!
-//! The agent must not change what the program observes. It exits with the program's last thread, so that the process does, and
-//! it is absent while the program enters a namespace.
+//! The eviction thread must not change what the program observes. It exits with the program's last thread, so that the process
+//! does, and it is absent while the program enters a namespace.
 
 use std::ffi::{c_int, c_void};
 
-use crate::agent::joining::Welcome;
-use crate::agent::{self, Origin};
+use crate::evictor::joining::Welcome;
+use crate::evictor::{self, Origin};
 use crate::job::state::{Access, Phase, STATE};
 use crate::job::thread_count;
 use crate::next_function::{Body, PTHREAD_CREATE, SETNS, THRD_CREATE, UNSHARE};
@@ -62,8 +62,9 @@ unsafe extern "C" fn thrd_create(id: *mut libc::pthread_t, body: Body, argument:
     start_counted(body, argument, |body, argument| unsafe { THRD_CREATE.get()(id, body, argument) })
 }
 
-fn without_agent(is_needed: bool, call: impl FnOnce() -> c_int) -> c_int {
-    let Some(access) = (is_needed && thread_count::is_one() && agent::dismiss()).then(Access::shared).flatten() else {
+fn without_evictor(is_needed: bool, call: impl FnOnce() -> c_int) -> c_int {
+    let Some(access) = (is_needed && thread_count::is_one() && evictor::dismiss()).then(Access::shared).flatten()
+    else {
         return call();
     };
     // Afterwards, the pager's socket may be in another network namespace.
@@ -72,7 +73,7 @@ fn without_agent(is_needed: bool, call: impl FnOnce() -> c_int) -> c_int {
     access.process(|process| {
         let Some(membership) = process.membership else { return };
         let welcome = welcome.map_err(|error| obstacles::explain(&error));
-        match welcome.and_then(|welcome| agent::start(process, Origin::Known(&welcome, membership))) {
+        match welcome.and_then(|welcome| evictor::start(process, Origin::Known(&welcome, membership))) {
             Ok(true) => process.start_paging(),
             // Its evicted pages would read as zeros if the pager is killed.
             Err(cause) if process.phase == Phase::Evicted => {
@@ -89,7 +90,7 @@ fn without_agent(is_needed: bool, call: impl FnOnce() -> c_int) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn unshare(flags: c_int) -> c_int {
     let unshare = UNSHARE.get();
-    without_agent(
+    without_evictor(
         flags & (libc::CLONE_NEWUSER | libc::CLONE_THREAD | libc::CLONE_SIGHAND | libc::CLONE_VM) != 0,
         || unshare(flags),
     )
@@ -98,7 +99,7 @@ extern "C" fn unshare(flags: c_int) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn setns(file: c_int, kinds: c_int) -> c_int {
     let setns = SETNS.get();
-    without_agent(kinds == 0 || kinds & (libc::CLONE_NEWUSER | libc::CLONE_NEWNS | libc::CLONE_NEWTIME) != 0, || {
+    without_evictor(kinds == 0 || kinds & (libc::CLONE_NEWUSER | libc::CLONE_NEWNS | libc::CLONE_NEWTIME) != 0, || {
         setns(file, kinds)
     })
 }

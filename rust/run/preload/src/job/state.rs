@@ -27,7 +27,7 @@ pub static STATE: State = State {
         phase: Phase::Small,
         mappings: Mappings::new(),
         membership: None,
-        agent: None,
+        evictor: None,
         stacks: None,
         paged_threads: BTreeSet::new(),
         locks_future: false,
@@ -55,7 +55,7 @@ pub struct Job {
     pub local_bytes: u64,
     pub remote_bytes: u64,
     pub control_area: ControlArea,
-    /// The addresses of the stacks of an agent's further threads, for the next agent and for children.
+    /// The addresses of the stacks of an eviction thread's helpers, for the next eviction thread and for children.
     pub evictor_stacks: [AtomicUsize; ROUND_BLOCKS - 1],
     /// The process whose state this is. The kernel wipes it in a child, so it stays 0 if no fork handler runs.
     pub owner: &'static AtomicI32,
@@ -92,8 +92,8 @@ pub struct Process {
     pub phase: Phase,
     pub mappings: Mappings,
     pub membership: Option<Membership>,
-    pub agent: Option<Thread>,
-    /// For the agent, and the thread that purges the heap.
+    pub evictor: Option<Thread>,
+    /// For the eviction thread, and the thread that purges the heap.
     pub stacks: Option<[Stack; 2]>,
     /// The C library's records of threads whose stacks are paged.
     pub paged_threads: BTreeSet<u64>,

@@ -1,4 +1,4 @@
-//! Counts the program's threads. The agent exits with the last of them, so that the process does.
+//! Counts the program's threads. The eviction thread exits with the last of them, so that the process does.
 
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,7 +1,8 @@
 //! Admits either any number of changes of mappings, or one of: a batch of evictions, a fork, an `mremap`.
 //!
-//! The kernel reports an unmapping only afterwards, and the events of different threads in any order. Without this, an agent
-//! could remove pages from whatever is mapped there next, and a late event could drop what `mremap` has just moved there.
+//! The kernel reports an unmapping only afterwards, and the events of different threads in any order. Without this, an
+//! eviction thread could remove pages from whatever is mapped there next, and a late event could drop what `mremap` has just
+//! moved there.
 //!
 //! Callers block signals, so that no handler jumps away from inside.
 
@@ -25,7 +26,7 @@ struct Counts {
     /// These enter when it opens, before it can close again.
     waiting: u32,
     openings: u32,
-    /// Threads of the program that want to close it. They go before the agent.
+    /// Threads of the program that want to close it. They go before the eviction thread.
     closers: u32,
 }
 
@@ -87,7 +88,7 @@ impl Barrier {
         Guard(self, Role::Closed)
     }
 
-    /// Closes it for the agent, unless that takes too long.
+    /// Closes it for the eviction thread, unless that takes too long.
     pub fn try_close(&self, timeout: Duration) -> Option<Guard<'_>> {
         self.attempt(timeout, 0).then(|| {
             DEPTH.set(1);

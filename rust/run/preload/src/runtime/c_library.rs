@@ -1,4 +1,4 @@
-//! Keeps this library's threads from reaching paged memory through the C library and the loader. An agent must not fault while it
+//! Keeps this library's threads from reaching paged memory through the C library and the loader. An eviction thread must not fault while it
 //! removes pages, and that of a forked child starts before its faults are served.
 //!
 //! | They would touch | When | Instead |

@@ -4,7 +4,7 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process, setrlimit};
 
-/// The descriptors that an agent needs. It has a table of its own, but the process's limit.
+/// The descriptors that an eviction thread needs. It has a table of its own, but the process's limit.
 const FILES_MIN: u64 = 32;
 
 pub fn warn(what: &str) {
@@ -34,7 +34,7 @@ pub fn report(cause: &str) {
     warn(&format!("the memory of {} stays local: {cause}", name.display()));
 }
 
-/// Fails if an agent could not open its files.
+/// Fails if an eviction thread could not open its files.
 pub fn check_file_limit() -> Result<(), String> {
     getrlimit(Resource::Nofile).maximum.filter(|limit| *limit < FILES_MIN).map_or(Ok(()), |limit| {
         Err(format!("it may open only {limit} files (RLIMIT_NOFILE), and paging needs {FILES_MIN}; raise `ulimit -n`"))
@@ -64,7 +64,7 @@ impl Drop for RaisedFileLimit {
     }
 }
 
-/// An error from starting the agent, with the limit that caused it.
+/// An error from starting the eviction thread, with the limit that caused it.
 pub fn explain(error: &io::Error) -> String {
     let text = error.to_string();
     // Some errors keep the kernel's only as text.

@@ -3,7 +3,7 @@
 //! Its code runs while the program's heap is locked: when that grows, and during a fork.
 //!
 //! * Why two? A thread of the program can fault at any instruction, if its stack is paged or a signal handler runs. So what it
-//!   allocates in this library's code comes from a second heap, whose lock the agent never takes.
+//!   allocates in this library's code comes from a second heap, whose lock the eviction thread never takes.
 //! * What if memory is freed on the other side? It is put on a list, without a lock, and its own side frees it later.
 //! * What if the process forks while a thread holds a lock? The child begins that heap anew, and keeps what it finds in the old one
 //!   for ever.
@@ -93,7 +93,7 @@ struct Space(usize);
 unsafe impl Allocator for Space {
     fn alloc(&self, size: usize) -> (*mut u8, usize, u32) {
         let (heap, size) = (&HEAPS[self.0], size.next_multiple_of(PAGE_BYTES));
-        let Some(at) = [Zone::AgentHeap, Zone::GuestHeap][self.0].extend(size) else { return (null_mut(), 0, 0) };
+        let Some(at) = [Zone::EvictorHeap, Zone::GuestHeap][self.0].extend(size) else { return (null_mut(), 0, 0) };
         if heap.base.load(Ordering::Relaxed) == 0 {
             heap.base.store(at as usize, Ordering::Release);
         }

@@ -17,7 +17,7 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 pub enum Zone {
     Library,
     /// The two [heaps of this library](super::own_heap), which grow without gaps.
-    AgentHeap,
+    EvictorHeap,
     GuestHeap,
     /// jemalloc's metadata, which is not paged.
     Metadata,

@@ -1,4 +1,4 @@
-//! Directs the agents. In a *round*, one locks its process's mappings, and removes a few *batches* of blocks.
+//! Directs the eviction threads. In a *round*, one locks its process's mappings, and removes a few *batches* of blocks.
 
 use weft_paging::page_bits::bridged;
 use weft_run_policy::{Event, Pages, Removal, SpaceId, batch_of};
@@ -54,7 +54,7 @@ impl Pager {
         self.processes[&id].mailbox.as_ref().is_some_and(|mailbox| mailbox.blocks > self.batch_shape(id).1)
     }
 
-    /// Does nothing unless the agent is idle.
+    /// Does nothing unless the eviction thread is idle.
     pub(super) fn start_round(&mut self, id: SpaceId) {
         let ((evictors, blocks), process) = (self.batch_shape(id), self.process(id));
         if process.is_idle() && process.can_evict() && process.order(Order::Lock { evictors }) {
@@ -68,13 +68,13 @@ impl Pager {
         }
     }
 
-    pub(super) fn poll_agent(&mut self, id: SpaceId) {
+    pub(super) fn poll_evictor(&mut self, id: SpaceId) {
         let process = &self.processes[&id];
-        if process.agent.as_ref().is_some_and(|agent| agent.lifeline.is_ready(&self.reactor)) {
-            // An agent exits only while it is idle, so in any other step its process is dying. That step stays, and so
-            // nothing is installed in place of the pages that it has removed.
+        if process.evictor.as_ref().is_some_and(|evictor| evictor.lifeline.is_ready(&self.reactor)) {
+            // An eviction thread exits only while it is idle, so in any other step its process is dying. That step stays, and
+            // so nothing is installed in place of the pages that it has removed.
             let process = self.process(id);
-            (process.agent, process.silent_since) = (None, Some(clock::now()));
+            (process.evictor, process.silent_since) = (None, Some(clock::now()));
             return self.monitor.hurry();
         }
         let mut has_more = process.connection().is_some_and(|connection| connection.is_ready(&self.reactor));
@@ -111,7 +111,7 @@ impl Pager {
             }
             (step, _) => {
                 process.step = step;
-                process.kill("its agent is damaged: does the program write out of bounds?");
+                process.kill("its eviction thread is damaged: does the program write out of bounds?");
             }
         }
     }
@@ -133,14 +133,14 @@ impl Pager {
             events.extend(absent.map(|page| Event::Remove(page..page + 1)));
         }
         events.extend(removal.finish(|position| outcomes[position].caused));
-        // The agent prepares the next batch while this one is stored, unless that depends on the events.
+        // The eviction thread prepares the next batch while this one is stored, unless that depends on the events.
         if events.is_empty() && !self.storage.is_full() {
             self.prepare_next(id, count, victims);
             return self.store(id, victims, outcomes, false);
         }
         self.store(id, victims, outcomes, events.is_empty());
         events.into_iter().for_each(|event| self.apply(id, event));
-        // The agent then reports pages as removed that may have stayed.
+        // The eviction thread then reports pages as removed that may have stayed.
         if has_moved && let Some(procfs) = &self.processes[&id].procfs {
             for victim in victims {
                 let present = procfs.pagemap.exclusive(victim.base()).unwrap_or(0);

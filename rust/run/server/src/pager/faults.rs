@@ -83,7 +83,7 @@ impl Pager {
         for fault in self.faults.waiting.clone() {
             let process = &self.processes[&fault.space];
             let may_overdraw =
-                process.overdraft > 0 || process.agent.as_ref().is_some_and(|it| it.thread == fault.thread);
+                process.overdraft > 0 || process.evictor.as_ref().is_some_and(|it| it.thread == fault.thread);
             let is_requested = fault.is_remote && self.is_loading(fault.space, Pages::one(fault.page));
             let is_due =
                 (has_capacity || may_overdraw) && !is_requested && process.accepts(Pages::one(fault.page).block);

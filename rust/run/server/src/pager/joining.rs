@@ -15,7 +15,7 @@ use weft_sys::clock;
 use weft_sys::uffd::Uffd;
 
 use super::Pager;
-use crate::process::{Agent, Process, SharedMailbox, Step};
+use crate::process::{Evictor, Process, SharedMailbox, Step};
 use crate::procfs::Procfs;
 use crate::supervisor::Said;
 use crate::watched::Watched;
@@ -96,13 +96,14 @@ impl Pager {
                 let _ = connection.send(Order::Device, device.as_ref().map(AsFd::as_fd).as_slice());
                 self.newcomers.push(Newcomer { connection, stage });
             }
-            (Ok((Report::Join { control_area, agent_thread, known }, files)), Stage::Welcomed(unborn)) => {
+            (Ok((Report::Join { control_area, evictor_thread, known }, files)), Stage::Welcomed(unborn)) => {
                 let id =
                     unborn.as_ref().map(|it| it.space).or(known.map(SpaceId)).unwrap_or_else(|| self.job.add_space());
                 match self.join(id, &connection, ControlArea(control_area), files, unborn) {
                     Ok(lifeline) => {
                         let process = self.process(id);
-                        process.agent = Some(Agent { connection: Some(connection), lifeline, thread: agent_thread });
+                        process.evictor =
+                            Some(Evictor { connection: Some(connection), lifeline, thread: evictor_thread });
                         process.silent_since = (!process.can_evict()).then(clock::now);
                         self.start_paging_if_due(0);
                     }

@@ -176,7 +176,7 @@ impl Pager {
                 }
                 // It may be waiting for another order.
                 Err(Why::Failed(_)) if process.removal().is_some() => return false,
-                // The agent wakes the threads.
+                // The eviction thread wakes the threads.
                 Err(Why::Failed(_)) if !is_releasing && process.order(Order::Poison { address }) => {
                     self.faults.resolve(id, &(page..page + 1));
                 }

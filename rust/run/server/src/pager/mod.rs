@@ -65,7 +65,7 @@ struct Pager {
     settings: Settings,
     options: IoOptions,
     method: Method,
-    /// How many agents may evict at once.
+    /// How many eviction threads may evict at once.
     evictors_max: usize,
     job: Job,
     processes: BTreeMap<SpaceId, Process>,
@@ -155,7 +155,7 @@ impl Pager {
 
     fn turn(&mut self) -> io::Result<()> {
         for id in self.ids(|_| true) {
-            self.poll_agent(id);
+            self.poll_evictor(id);
             self.poll_kernel(id)?;
         }
         if let Some(watchdog) = &mut self.watchdog {

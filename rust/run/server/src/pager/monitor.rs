@@ -19,7 +19,7 @@ const REPORTED: Duration = Duration::from_millis(100);
 /// Regions are reported on with every so many reports, and released even more rarely: a job often needs freed memory again.
 const REPORTS_PER_STATE: u64 = 5;
 const REPORTS_PER_RELEASE: u64 = 50;
-/// After this long, the job no longer waits for an agent, and counts its pages as unevictable.
+/// After this long, the job no longer waits for an eviction thread, and counts its pages as unevictable.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// An excess is reported above this part of the limit. That of copies on write is brief, so it must also exceed this size.
 const EXCESS_PART: u64 = 10;
@@ -66,7 +66,7 @@ impl Pager {
             self.maintain();
             self.monitor.next_report = began + REPORTED;
         }
-        let is_exiting = |id: &SpaceId| self.processes[id].agent.is_none() && !self.job.space(*id).is_unresponsive;
+        let is_exiting = |id: &SpaceId| self.processes[id].evictor.is_none() && !self.job.space(*id).is_unresponsive;
         let may_copy = |id: &SpaceId| self.processes.len() > 1 && self.job.space(*id).counts().shared > 0;
         if self.processes.keys().any(|id| is_exiting(id) || may_copy(id)) {
             self.reactor.wake_at(self.monitor.next_check);
@@ -75,7 +75,9 @@ impl Pager {
     }
 
     fn check(&mut self) {
-        self.ids(|process| process.agent.is_none() && process.has_exited()).into_iter().for_each(|id| self.remove(id));
+        self.ids(|process| process.evictor.is_none() && process.has_exited())
+            .into_iter()
+            .for_each(|id| self.remove(id));
         for child in self.newcomers.iter_mut().filter_map(|newcomer| newcomer.unborn()) {
             self.job.space_mut(child.space).is_unresponsive = clock::since(child.announced) > SILENCE_MAX;
         }

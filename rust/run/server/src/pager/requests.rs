@@ -50,7 +50,7 @@ impl Pager {
             }
             Request::CountEvicted => self.job.space(id).counts().evicted * PAGE_BYTES,
             Request::Release => return self.process(id).task = Some(Task::Release(0)),
-            Request::DismissAgent => return self.process(id).task = Some(Task::DismissAgent),
+            Request::DismissEvictor => return self.process(id).task = Some(Task::DismissEvictor),
             Request::EvictAll => {
                 let resident = self.job.space(id).select(0..u64::MAX, |block| block.resident).collect();
                 return self.process(id).task = Some(Task::EvictAll(resident));
@@ -103,12 +103,13 @@ impl Pager {
         self.process(id).mappings = (!is_last).then_some(mappings);
     }
 
-    /// A request occupies the mailbox, which a silent agent may need, or a thread that it waits for. So none outwaits it.
+    /// A request occupies the mailbox, which a silent eviction thread may need, or a thread that it waits for. So none outwaits
+    /// it.
     fn decline_blocked_tasks(&mut self) {
-        let needs_agent = |it: &Process| {
-            matches!((&it.task, &it.step), (Some(Task::EvictAll(_) | Task::DismissAgent), Step::Locking))
+        let needs_evictor = |it: &Process| {
+            matches!((&it.task, &it.step), (Some(Task::EvictAll(_) | Task::DismissEvictor), Step::Locking))
         };
-        for id in self.ids(needs_agent) {
+        for id in self.ids(needs_evictor) {
             if self.job.space(id).is_unresponsive {
                 self.process(id).respond(DECLINED);
             }
@@ -117,7 +118,7 @@ impl Pager {
 
     pub(super) fn advance_tasks(&mut self) {
         self.decline_blocked_tasks();
-        // A thread that waits for a release may hold what the agent waits for.
+        // A thread that waits for a release may hold what the eviction thread waits for.
         let is_due = |it: &Process| {
             matches!(
                 (&it.task, &it.step),
@@ -144,7 +145,7 @@ impl Pager {
                     self.register_new(id, pages, is_late);
                 }
                 &Some(Task::Release(from)) => self.release(id, from),
-                Some(Task::DismissAgent) => {
+                Some(Task::DismissEvictor) => {
                     process.order(Order::Exit);
                     process.disconnect();
                     process.respond(0);

@@ -1,4 +1,4 @@
-//! Gives slots to the pages that an agent has removed. The shards compute checksums and compress.
+//! Gives slots to the pages that an eviction thread has removed. The shards compute checksums and compress.
 
 use weft_page_store::{BlockCompressor, checksum};
 use weft_paging::PAGE_BYTES;
@@ -54,8 +54,9 @@ impl Pager {
         let Self { job, storage, shards, compressors, processes, .. } = self;
         let (process, mut blocks) = (processes.get_mut(&id).expect("it has not exited"), Vec::new());
         for (position, (victim, compressor)) in victims.iter().zip(compressors).enumerate() {
-            // SAFETY: the agent writes there only after the next order to remove pages.
-            let content = unsafe { process.mailbox.as_ref().expect("it has an agent").block(position).bytes() };
+            // SAFETY: the eviction thread writes there only after the next order to remove pages.
+            let content =
+                unsafe { process.mailbox.as_ref().expect("it has an eviction thread").block(position).bytes() };
             let (content, pages) = (content.as_chunks().0, victim.and(outcomes[position].removed));
             blocks.push(Removed {
                 content,

@@ -80,11 +80,11 @@ pub enum Origin<'a> {
     New,
     /// Its parent has announced it through this connection.
     Announced(&'a Welcome),
-    /// The kernel has reported its fork, or it has had an agent before.
+    /// The kernel has reported its fork, or it has had an eviction thread before.
     Known(&'a Welcome, Membership),
 }
 
-/// The descriptors of an agent.
+/// The descriptors of an eviction thread.
 pub struct Link {
     /// First, so that it is closed first.
     lifeline: OwnedFd,
@@ -96,10 +96,11 @@ pub struct Link {
 }
 
 impl Link {
-    /// Without an agent, the program's own table keeps the userfaultfd and the lifeline. Returns the membership and `is_paging`.
+    /// Without an eviction thread, the program's own table keeps the userfaultfd and the lifeline. Returns the
+    /// membership and `is_paging`.
     ///
-    /// The program may close them. With evicted pages, which would then read as zeros after the pager's death, the kernel holds
-    /// them too. That delays the exit by some milliseconds.
+    /// The program may close them. With evicted pages, which would then read as zeros after the pager's death, the
+    /// kernel holds them too. That delays the exit by some milliseconds.
     pub fn leave_open(self, has_evicted_pages: bool) -> io::Result<(Membership, bool)> {
         if has_evicted_pages {
             held_files::hold(&[self.uffd.as_fd(), self.lifeline.as_fd()]).map_err(|error| {
@@ -114,23 +115,24 @@ impl Link {
         Ok((self.membership, self.is_paging))
     }
 
-    /// If the calling thread `is_agent`, it gets its own table of descriptors.
-    pub fn join(origin: Origin<'_>, is_agent: bool) -> io::Result<Self> {
+    /// If the calling thread `is_evictor`, it gets its own table of descriptors.
+    pub fn join(origin: Origin<'_>, is_evictor: bool) -> io::Result<Self> {
         let (given, known) = match origin {
             Origin::New => (None, None),
             Origin::Announced(welcome) => (Some(welcome), None),
             Origin::Known(welcome, membership) => (Some(welcome), Some(membership)),
         };
-        if is_agent {
+        if is_evictor {
             unshare_files(given)?;
         }
         let welcome = given.map_or_else(|| Welcome::request(None), Welcome::duplicate)?;
         let opened = known.is_none().then(|| welcome.open_uffd()).transpose()?;
         let (Welcome { connection, method }, area) = (welcome, job().control_area);
         let (lifeline, far_end) = socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-        let agent_thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
+        let evictor_thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
         let sent: Vec<_> = [far_end.as_fd()].into_iter().chain(opened.as_ref().map(AsFd::as_fd)).collect();
-        connection.send(Report::Join { control_area: area.0, agent_thread, known: known.map(|it| it.space) }, &sent)?;
+        connection
+            .send(Report::Join { control_area: area.0, evictor_thread, known: known.map(|it| it.space) }, &sent)?;
         let (order, files) = connection.receive()?;
         let Order::Joined { space, is_paging } = order else { return Err(refusal(order)) };
         // This end is dropped only now, so that the signal comes even if the pager has just died.
@@ -142,7 +144,7 @@ impl Link {
         // SAFETY: these addresses are kept for the mailbox.
         unsafe { mmap(area.mailbox() as *mut _, size_of::<Mailbox>(), protection, flags, next()?, 0) }?;
         let uffd = Uffd::held(next()?);
-        if is_agent {
+        if is_evictor {
             rustix::stdio::dup2_stderr(next()?)?;
             [&PAGEMAP, &MEMORY].into_iter().zip(files).for_each(|(granted, file)| granted.set(file));
         }

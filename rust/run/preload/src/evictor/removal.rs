@@ -16,7 +16,8 @@ use crate::job::state::job;
 use crate::runtime::own_mappings;
 use crate::runtime::threads::{Stack, Thread};
 
-/// How often a move is repeated while an event is pending. If that is still unread, it stays so until the move is given up.
+/// How often a move is repeated while an event is pending. If that is still unread, it stays so until the move is given
+/// up.
 const TRIES: u32 = 8;
 
 /// Removes batches of blocks, and divides each among its threads.
@@ -30,7 +31,7 @@ pub struct Remover<'a> {
     /// How many blocks of the staging memory are in use.
     staged: usize,
     evictors: ForkJoin,
-    /// Those besides the agent's own; `None` for one that could not be started.
+    /// Those besides the eviction thread; `None` for one that could not be started.
     threads: Vec<Option<Thread>>,
 }
 
@@ -58,7 +59,7 @@ impl<'a> Remover<'a> {
         }
     }
 
-    /// This stays in the agent's own thread, whose faults never wait for an eviction.
+    /// This stays in the eviction thread itself, whose faults never wait for an eviction.
     pub fn prepare(&mut self, batch: &[(u64, u64)]) -> Report {
         while (1..batch.len()).contains(&self.copiers.len()) {
             self.copiers.push(self.copiers[0].sibling());
@@ -106,7 +107,8 @@ impl<'a> Remover<'a> {
         if used.is_empty() { Ok(()) } else { own_mappings::span(&used).unlock_and_discard() }
     }
 
-    /// The staging memory has the same userfaultfd, so the kernel refuses the move if a raw system call has replaced the mapping.
+    /// The staging memory has the same userfaultfd, so the kernel refuses the move if a raw system call has replaced
+    /// the mapping.
     fn shift(&self, position: usize, pages: Pages, pagemap: &Pagemap) -> io::Result<Taken> {
         let (staging, mut tries) = (job().control_area.staging(self.staged + position), 0);
         for (index, count) in runs_of(pages.bits) {

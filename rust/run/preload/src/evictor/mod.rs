@@ -1,7 +1,8 @@
-//! The agent: a thread in each paged process, which removes the pages that the pager names. It decides nothing.
+//! The eviction thread of each paged process, which removes the pages that the pager names. It decides nothing.
 //!
-//! It has its own table of descriptors, which the program can neither close nor inherit. That table keeps the userfaultfd open,
-//! so evicted pages never read as zeros, and the lifeline, so the kernel kills the process if the pager dies.
+//! It has its own table of descriptors, which the program can neither close nor inherit. That table keeps the
+//! userfaultfd open, so evicted pages never read as zeros, and the lifeline, so the kernel kills the process if the
+//! pager dies.
 
 pub mod joining;
 mod purging;
@@ -23,10 +24,12 @@ use joining::{Link, Welcome};
 use purging::Purger;
 use removal::Remover;
 
-/// How long the agent waits for the program's changes. One may itself wait for a page, and so for an eviction.
+/// How long the eviction thread waits for the program's changes. One may itself wait for a page, and so for an
+/// eviction.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// Starts the agent, and waits until it has joined the job. Returns whether the job is paged, or why this process cannot be.
+/// Starts the eviction thread, and waits until it has joined the job. Returns whether the job is paged, or why this
+/// process cannot be.
 pub fn start(process: &mut Process, origin: Origin<'_>) -> Result<bool, String> {
     let _limit = obstacles::RaisedFileLimit::new()?;
     let started = start_thread(process, origin).or_else(|error| match origin {
@@ -48,7 +51,7 @@ fn start_thread(process: &mut Process, origin: Origin<'_>) -> io::Result<Joined>
     let promised = Arc::clone(&result);
     // SAFETY: the thread uses the borrowed connection only before it sends its result.
     let origin = unsafe { std::mem::transmute::<Origin<'_>, Origin<'static>>(origin) };
-    let thread = Thread::start(c"weft-agent", stack, move || match Link::join(origin, true) {
+    let thread = Thread::start(c"weft-eviction", stack, move || match Link::join(origin, true) {
         Ok(link) => {
             let remover = Remover::new(&link);
             promised.set(Ok((link.membership, link.is_paging)));
@@ -59,30 +62,33 @@ fn start_thread(process: &mut Process, origin: Origin<'_>) -> io::Result<Joined>
         Err(error) => promised.set(Err(error)),
     })?;
     // Like a page fault, this waits as long as the pager exists.
-    let joined = result.take(Duration::MAX).expect("the agent sends its result");
+    let joined = result.take(Duration::MAX).expect("the eviction thread sends its result");
     if joined.is_ok() {
-        process.agent = Some(thread)
+        process.evictor = Some(thread)
     } else {
         thread.join()
     }
     Ok(joined)
 }
 
-/// Ends the agent, and returns whether there was one. The pager still serves this process's faults.
+/// Ends the eviction thread, and returns whether there was one. The pager still serves this process's faults.
 pub fn dismiss() -> bool {
     let access = STATE.job.get().filter(|job| job.is_owner()).and_then(|_| Access::shared());
-    let Some(agent) = access.and_then(|access| access.process(|process| process.agent.take())) else { return false };
+    let Some(evictor) = access.and_then(|access| access.process(|process| process.evictor.take())) else {
+        return false;
+    };
     let _signals = threads::BlockedSignals::new();
     threads::as_ours(|| {
-        while job().call(Request::DismissAgent) == DECLINED {
+        while job().call(Request::DismissEvictor) == DECLINED {
             std::thread::sleep(LOCK_TIMEOUT);
         }
-        agent.join();
+        evictor.join();
     });
     true
 }
 
-/// Ends the agent with the program's last thread. The exit handlers still run, so the program's table takes over its descriptors.
+/// Ends the eviction thread with the program's last thread. The exit handlers still run, so the program's table takes
+/// over its descriptors.
 pub fn dismiss_for_exit() {
     let Some(access) = dismiss().then(Access::shared).flatten() else { return };
     access.process(|process| {

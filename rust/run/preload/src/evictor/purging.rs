@@ -9,7 +9,8 @@ use crate::runtime::threads::{Promise, Stack, Thread};
 
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// A thread apart from the agent, because it waits for locks of the heap, whose holders may wait for an eviction.
+/// A thread apart from the eviction thread, because it waits for locks of the heap, whose holders may wait for an
+/// eviction.
 pub struct Purger {
     thread: Option<Thread>,
     stop: Arc<Promise<()>>,
