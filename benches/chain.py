@@ -44,16 +44,18 @@ async def write(url: str, token: str, callers: int) -> tuple[float, float]:
 
 
 def idle_shares(chain: RealChain) -> tuple[float, float]:
-    """The share of a CPU that an average member's coordinator and its engine use."""
+    """The share of a CPU that an average member's coordinator and its CometBFT use."""
 
     def used_s() -> tuple[float, float]:
         coordinators = sum(cpu_s_of(member.child.pid) for member in chain.members)
-        return coordinators, sum(cpu_s_of(member.engine_pid() or 0) for member in chain.members)
+        return coordinators, sum(cpu_s_of(member.cometbft_pid() or 0) for member in chain.members)
 
     before = used_s()
     time.sleep(IDLE_S)
-    coordinator, engine = ((now - was) / IDLE_S / len(chain.members) for was, now in zip(before, used_s(), strict=True))
-    return coordinator, engine
+    coordinator, cometbft = (
+        (now - was) / IDLE_S / len(chain.members) for was, now in zip(before, used_s(), strict=True)
+    )
+    return coordinator, cometbft
 
 
 def main() -> None:
@@ -61,8 +63,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, RealChain(Path(folder)) as chain:
         chain.found()
         chain.start()
-        coordinator, engine = idle_shares(chain)
-        print(f"an idle member: {coordinator + engine:.1%} of a CPU, of which CometBFT {engine:.1%}")
+        coordinator, cometbft = idle_shares(chain)
+        print(f"an idle member: {coordinator + cometbft:.1%} of a CPU, of which CometBFT {cometbft:.1%}")
         with Coordinator(Path(folder) / "alone", WEFT_SECRET=chain.secret) as alone:
             urls, token = (chain.writer().url, alone.url), http_token(chain.secret.encode())
             for callers, figure, unit in ((1, 0, "ms for a write"), (CALLERS, 1, "writes/s")):

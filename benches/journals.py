@@ -125,8 +125,8 @@ def run() -> list[Row]:
             lambda: asyncio.run(sqlite_client(fresh() / "own.sqlite", log)),
             lambda: asyncio.run(ours(SqliteJournal(fresh()), log)),
         )
-        engines = ("nats", partial(NatsServer, fresh()), nats_client), ("postgres", PostgresServer, postgres_client)
-        for kind, start, client in engines:
+        backends = ("nats", partial(NatsServer, fresh()), nats_client), ("postgres", PostgresServer, postgres_client)
+        for kind, start, client in backends:
             with if_available(kind), start() as server:
                 rows += in_turn(
                     {"events_per_s": Row(kind, "events/s", "≥ 0.80")},

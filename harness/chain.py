@@ -1,4 +1,4 @@
-"""A chain of real coordinators with the real consensus engine, on loopback or on simulated machines."""
+"""A chain of real coordinators with the real CometBFT, on loopback or on simulated machines."""
 
 import os
 import shutil
@@ -29,11 +29,11 @@ LIAR = ("-m", "weft.testing.lying_member")
 
 
 @cache
-def engine_path() -> str:
+def cometbft_path() -> str:
     """A PATH with `cometbft` and `weft`. Raises `Unavailable`."""
     path = os.pathsep.join((str(ROOT / ".build/cometbft"), str(Path(sys.executable).parent), os.environ["PATH"]))
     if shutil.which("cometbft", path=path) is None:
-        assert not os.environ.get("CHAIN_REQUIRED"), "CI must test the real engine"
+        assert not os.environ.get("CHAIN_REQUIRED"), "CI must test the real CometBFT"
         raise Unavailable(f"no cometbft here: `make test-chain` installs it, as does {INSTALL}")
     return path
 
@@ -44,7 +44,7 @@ class Member(Service):
     def __init__(self, directory: Path, machine: Machine | None, env: dict[str, str]) -> None:
         self.directory, self.machine = directory, machine
         self.program: Sequence[str] = COORDINATOR
-        self.env = env | {"WEFT_DATA_DIR": str(directory), "PATH": engine_path()}
+        self.env = env | {"WEFT_DATA_DIR": str(directory), "PATH": cometbft_path()}
         host, port, engine_port = (machine.address, 8080, 26656) if machine else ("127.0.0.1", free_port(), free_port())
         key = open_machine_key(directory)
         assert key is not None
@@ -73,8 +73,8 @@ class Member(Service):
                 return response.json()
         return None
 
-    def engine_pid(self) -> int | None:
-        """The process of its engine, while that runs."""
+    def cometbft_pid(self) -> int | None:
+        """The process of its CometBFT, while that runs."""
         children = Path(f"/proc/{self.child.pid}/task/{self.child.pid}/children").read_text().split()
         return int(children[0]) if children else None
 
@@ -84,7 +84,7 @@ class Member(Service):
         key = (self.directory / KEY_FILE).read_bytes()
 
         def is_erased() -> bool:
-            shutil.rmtree(self.directory, ignore_errors=True)  # Its engine may still be exiting.
+            shutil.rmtree(self.directory, ignore_errors=True)  # Its CometBFT may still be exiting.
             return not self.directory.exists()
 
         wait_until(is_erased)
@@ -160,9 +160,9 @@ class RealChain:
         assert len({(state["log_digest"], state["state_digest"]) for state in states}) == 1, states
         return dict(states[0])
 
-    def engine(self, home: Path, *flags: str) -> Service:
-        """Start a bare engine, with new keys unless `home` has some."""
-        program = shutil.which("cometbft", path=engine_path()) or ""
+    def cometbft(self, home: Path, *flags: str) -> Service:
+        """Start a bare CometBFT, with new keys unless `home` has some."""
+        program = shutil.which("cometbft", path=cometbft_path()) or ""
         subprocess.run([program, "init", "--home", home], check=True, capture_output=True, timeout=DEADLINE_S)
         service = Service("cometbft", [program, "start", "--home", ".", *flags], {}, cwd=home)
         service.launch()

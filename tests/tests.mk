@@ -94,7 +94,7 @@ test-release: build  ## weft run with the release library, for an ordinary user,
 
 test-chain: build  ## Byzantine fault tolerant coordinators with the real CometBFT, which this installs with Go, then SEEDS=10 chaos runs; as root
 	@$(SET_UP) tools cometbft
-	@CHAIN_REQUIRED=1 $(PYTHON) -m pytest -q -m 'long or not long' tests/process/chain tests/conformance/test_engines.py tests/coordinator/test_chain_fuzzing.py
+	@CHAIN_REQUIRED=1 $(PYTHON) -m pytest -q -m 'long or not long' tests/process/chain tests/conformance/test_cometbft.py tests/coordinator/test_chain_fuzzing.py
 	@$(PYTHON) -m tests.chaos chain --seeds $(call SEED_COUNT,10) $(SEED_OPTION)
 
 coverage: build  ## how much of the Python code the tests in one process run; browse .build/coverage/index.html

@@ -1,4 +1,4 @@
-"""The workload `chain`: four members with the real engine and two lenders, under array writers and a `weft run` job.
+"""The workload `chain`: four members with the real CometBFT and two lenders, under array writers and a `weft run` job.
 
 Each member is killed, partitioned and wiped, in an order that the seed picks, while a thread writes to all of them.
 Nothing may fail, no acknowledged write may be lost, and all state digests must agree. It needs root and `cometbft`.

@@ -44,7 +44,7 @@ def commit_as_writer(cluster, program, commands):
         secret_id=backend.marks.members[backend.member].secret_id,
         commands=commands,
     )
-    assert cluster.do(program, backend._ports.engine.broadcast(sign_request(request, member_key(backend.member))))
+    assert cluster.do(program, backend._ports.cometbft.broadcast(sign_request(request, member_key(backend.member))))
     numbers = lambda: [one.coordinator.backend.marks.members[backend.member].number for one in cluster.hosts]  # noqa: E731
     assert cluster.loop.run_until(lambda: min(numbers()) >= number, 30), [one.errors for one in cluster.hosts]
 

@@ -1,4 +1,4 @@
-"""What Weft reads back from disks and from the pool, and what layers, consensus engines and web servers send."""
+"""What Weft reads back from disks and from the pool, and what layers, CometBFT and web servers send."""
 
 import asyncio
 import base64

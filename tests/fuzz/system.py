@@ -11,7 +11,7 @@ from tests.fuzz.running import Parser
 from weft.client.datasets import url_source
 from weft.config.unmounted_disk import check_disk, ends_with_container
 from weft.frontends.guest.qemu import read_answer
-from weft.ledger.cometbft import engine, rpc
+from weft.ledger.cometbft import process, rpc
 from weft.runtime.mountinfo import parse_mountinfo
 
 _MOUNTINFO = (
@@ -66,6 +66,6 @@ def _read_output(content: bytes) -> str:
         output = asyncio.StreamReader()
         output.feed_data(content)
         output.feed_eof()
-        return await engine._read_cause(output)
+        return await process._read_cause(output)
 
     return asyncio.run(read())

@@ -22,7 +22,7 @@ class ChainActions(Actions):
 
     def wipe_member(self):
         chain, host = self.cluster.chain, self._host()
-        if min(chain.engines.stored) == len(chain.engines.blocks):
+        if min(chain.consensus.stored) == len(chain.consensus.blocks):
             host.kill(silently=True)
             chain.wipe(self.cluster.hosts.index(host))
             self._later(self._while_s(), partial(self._ensure_coordinator, host))

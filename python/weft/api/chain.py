@@ -16,7 +16,7 @@ MemberRole = Literal["writer", "follower", "catching up", "disconnected", "offli
 class MemberInfo(msgspec.Struct, frozen=True, kw_only=True):
     """A member, with the fingerprint of its key, and whether it has logged a complaint of the writer.
 
-    One is `disconnected` while its consensus engine reaches no other.
+    One is `disconnected` while its CometBFT reaches no other.
     """
 
     address: str
@@ -44,7 +44,7 @@ class ChainPoll(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class MemberState(msgspec.Struct, frozen=True, kw_only=True):
-    """What a member says of itself. `peer_count` are the connections of its consensus engine."""
+    """What a member says of itself. `peer_count` are the connections of its CometBFT."""
 
     chain_id: str
     member: int

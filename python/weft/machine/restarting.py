@@ -34,7 +34,7 @@ _RESTART_S: Final = 240.0
 class _Request(Struct, frozen=True):
     """The new processes run in `python`. Without `everything`, only the node is replaced.
 
-    With `coordinator`, only that is stopped, or started with this `path` for its consensus engine.
+    With `coordinator`, only that is stopped, or started with this `path` for its CometBFT.
     With `everything`, the coordinator gets `journal`, if that is its journal with another login.
     """
 

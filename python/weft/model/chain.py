@@ -22,7 +22,7 @@ _NATURAL: Final = Meta(ge=0, le=2**63 - 1)
 
 
 class ChainMember(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A coordinator of a chain: its machine's key, its URL, and the port of its consensus engine on the same host.
+    """A coordinator of a chain: its machine's key, its URL, and the port of its CometBFT on the same host.
 
     `sealed_secret` is the cluster's secret at the founding, encrypted for `key`.
     """

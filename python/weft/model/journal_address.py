@@ -15,7 +15,7 @@ _NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,39}")
 
 
 class JournalKind(StrEnum):
-    """The storage engine of a journal."""
+    """The storage backend of a journal."""
 
     MEMORY = "memory"
     SQLITE = "sqlite"
@@ -24,13 +24,13 @@ class JournalKind(StrEnum):
 
 
 SHARED_KINDS = frozenset({JournalKind.NATS, JournalKind.POSTGRES})
-"""The engines that several coordinators can share: one writes, the others follow."""
+"""The backends that several coordinators can share: one writes, the others follow."""
 
 
 class JournalPlace(msgspec.Struct, frozen=True, kw_only=True):
-    """An engine, and where in it the journal is.
+    """A backend, and where in it the journal is.
 
-    `servers` are addresses for the engine's client and may contain a password. Messages show only `shown`. `name` is
+    `servers` are addresses for the backend's client and may contain a password. Messages show only `shown`. `name` is
     the stream or the schema. `monitors` are the addresses at which NATS servers show their sync setting.
     """
 

@@ -1,4 +1,4 @@
-"""Makes simulated hosts the members of a chain, over the fake engine."""
+"""Makes simulated hosts the members of a chain, over the fake CometBFT."""
 
 import shutil
 from collections.abc import Sequence
@@ -26,8 +26,8 @@ from weft.model.ids import ClusterId, Position
 from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.telemetry import Log
 from weft.testing.coordinator_machine import SECRET, Host
-from weft.testing.fake_engine import FakeEngine, FakeNetwork
-from weft.testing.lying_member import Lie, LyingEngine
+from weft.testing.fake_cometbft import FakeCometBft, FakeNetwork
+from weft.testing.lying_member import Lie, LyingCometBft
 from weft.testing.network import Network, SimulatedHttp
 from weft.testing.process import Process
 
@@ -59,7 +59,7 @@ class SimulatedChain:
 
     def __init__(self, hosts: Sequence[Host], network: Network, directory: Path) -> None:
         self.chain = new_chain([f"http://{host.place}" for host in hosts])
-        self.engines = FakeNetwork(len(hosts), self._links)
+        self.consensus = FakeNetwork(len(hosts), self._links)
         self.lies: dict[int, Lie] = {}
         self._hosts, self._network, self._directory = hosts, network, directory
         self._journals: dict[int, MemoryJournal] = {}
@@ -69,17 +69,17 @@ class SimulatedChain:
 
     def rows(self) -> list[StoredBatch]:
         """The log in the committed blocks."""
-        for block in filter(None, self.engines.blocks[self._blocks_read :]):
+        for block in filter(None, self.consensus.blocks[self._blocks_read :]):
             if body := msgspec.msgpack.decode(block[0], type=Head).batch:
                 self._rows.append(_row(unseal(body, Position(len(self._rows) + 1))))
-        self._blocks_read = len(self.engines.blocks)
+        self._blocks_read = len(self.consensus.blocks)
         return self._rows
 
     def wipe(self, number: int) -> None:
         """Erase the disk of a member that does not run, except for its key."""
         assert self._hosts[number].process is None, "it is stopped first"
         shutil.rmtree(self._folder(number), ignore_errors=True)
-        self.engines.stored[number] = 0
+        self.consensus.stored[number] = 0
 
     def _folder(self, number: int) -> Path:
         return self._directory / f"member-{number}"
@@ -97,7 +97,7 @@ class SimulatedChain:
         return ChainPorts(
             chain=self.chain,
             key=key,
-            engine=LyingEngine(FakeEngine(self.engines, number), lambda: self.lies.get(number)),
+            cometbft=LyingCometBft(FakeCometBft(self.consensus, number), lambda: self.lies.get(number)),
             cache=cache,
             cached=await cache.open(partial(self._open_journal, number), log),
             connect=lambda url: SimulatedHttp(self._network, process, url.removeprefix("http://")),

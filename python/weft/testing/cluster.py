@@ -59,7 +59,7 @@ class Cluster:
         layered: Add data availability layers.
         on_chain: With `layered`, make a simulated chain the primary layer.
         paired: Add a second coordinator on the same log.
-        members: Run this many coordinators as a Byzantine fault tolerant chain, over a fake engine.
+        members: Run this many coordinators as a Byzantine fault tolerant chain, over a fake CometBFT.
         out: A stream for the trace.
 
     >>> from contextlib import closing
@@ -154,7 +154,7 @@ class Cluster:
         if self.places is not None:
             self.places.start()
         if self.chain is not None:
-            self.program("engines").spawn(self.chain.engines.run())
+            self.program("engines").spawn(self.chain.consensus.run())
         for host in self.hosts:
             host.start()
 

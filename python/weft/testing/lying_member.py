@@ -17,8 +17,8 @@ from weft.coordinator.chain import directory
 from weft.coordinator.chain.application import ChainApplication
 from weft.coordinator.chain.blocks import Head
 from weft.coordinator.chain.requests import Request, Submitted, open_request, sign_request
-from weft.ledger.cometbft.engine import CometEngine
-from weft.ledger.cometbft.interface import Application, Engine
+from weft.ledger.cometbft.interface import Application, CometBft
+from weft.ledger.cometbft.process import CometBftProcess
 from weft.model.batch import Batch, Entry
 from weft.model.commands import RegisterObject
 from weft.model.digest_encoding import canonical_bytes
@@ -42,22 +42,22 @@ class Lie(StrEnum):
     CLOCK_AHEAD = "clock-ahead"
 
 
-class LyingEngine:
-    """An engine whose application lies while `lie` returns one."""
+class LyingCometBft:
+    """A CometBFT whose application lies while `lie` returns one."""
 
-    def __init__(self, engine: Engine, lie: Callable[[], Lie | None]) -> None:
-        self._engine, self._lie = engine, lie
-        self.broadcast = engine.broadcast
+    def __init__(self, cometbft: CometBft, lie: Callable[[], Lie | None]) -> None:
+        self._cometbft, self._lie = cometbft, lie
+        self.broadcast = cometbft.broadcast
 
     @property
     def peer_count(self) -> int:
-        """As `Engine.peer_count`."""
-        return self._engine.peer_count
+        """As `CometBft.peer_count`."""
+        return self._cometbft.peer_count
 
     async def run(self, application: Application) -> None:
-        """As `Engine.run`."""
+        """As `CometBft.run`."""
         assert isinstance(application, ChainApplication)
-        await self._engine.run(_Liar(application, self._lie))
+        await self._cometbft.run(_Liar(application, self._lie))
 
 
 class _Liar:
@@ -132,13 +132,13 @@ def _falsify(body: bytes, lie: Lie) -> bytes:
 
 
 def main(path: Path, flags: list[str]) -> int:
-    """Run a coordinator whose engine lies as the file says."""
+    """Run a coordinator whose CometBFT lies as the file says."""
 
     def lie() -> Lie | None:
         name = path.read_text().strip() if path.exists() else ""
         return Lie(name) if name else None
 
-    setattr(directory, "CometEngine", lambda *arguments: LyingEngine(CometEngine(*arguments), lie))  # noqa: B010
+    setattr(directory, "CometBftProcess", lambda *arguments: LyingCometBft(CometBftProcess(*arguments), lie))  # noqa: B010
     return coordinator.main(flags)
 
 

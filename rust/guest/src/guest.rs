@@ -67,11 +67,11 @@ impl Guest {
         });
         let limits = Limits { deadline: HOME_DEADLINE, retry_pause: Some(ATTEMPT_PAUSE), ..options.limits() };
         let options = LoopOptions { limits, spin: options.spin, follows: false, waker, dialers: None };
-        let mut engine = FaultLoop::new(GuestFaults::new(Arc::clone(&served)), served.home.channel(), options)?;
+        let mut fault_loop = FaultLoop::new(GuestFaults::new(Arc::clone(&served)), served.home.channel(), options)?;
         let (resolving, evicting) = (Arc::clone(&served), Arc::clone(&served));
         let resolve = move || {
             while !resolving.stopped() {
-                if let Err(error) = engine.turn(None) {
+                if let Err(error) = fault_loop.turn(None) {
                     return resolving.fail(format!("its faults cannot be read: {error}"));
                 }
             }

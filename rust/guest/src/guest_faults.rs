@@ -1,4 +1,4 @@
-//! A guest as the fault engine sees it: where a missing page is, and how it gets into the guest's memory.
+//! A guest as the fault loop sees it: where a missing page is, and how it gets into the guest's memory.
 //!
 //! * What if the guest gives a page back while it arrives? It is not installed, and the next touch finds zeros.
 //! * What if a page is recorded as here, and the guest misses it? The VMM has dropped it in a way that the kernel does

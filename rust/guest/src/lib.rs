@@ -9,7 +9,7 @@
 //!                       ── leaves: copied out ─►      ── write ─►
 //! ```
 //!
-//! Where to start reading: `guest_faults` connects it to the pager's fault engine, `leaving` sends pages home, `page_states` knows where each
+//! Where to start reading: `guest_faults` connects it to the pager's fault loop, `leaving` sends pages home, `page_states` knows where each
 //! page is.
 
 #![forbid(unsafe_code)]

@@ -5,8 +5,8 @@
 //! [`Pager::region`] maps the window of a region; [`Pager::claim`] serves memory that the caller has already mapped,
 //! with a page directory, and [`Pager::share`] does so as a member of a shared range.
 //!
-//! Where to start reading: [`weft_page_io::page_source`] has the traits through which the pager reaches other nodes. `engine` has the
-//! event loop that resolves faults, and `window` keeps the result correct while the program moves, drops and unmaps its
+//! Where to start reading: [`weft_page_io::page_source`] has the traits through which the pager reaches other nodes. `fault_loop` has
+//! the event loop that resolves faults, and `window` keeps the result correct while the program moves, drops and unmaps its
 //! memory. The files at the top level import no folder, and `tests/house/imports.toml` gives the order of the folders.
 //!
 //! The pager lives in the process it serves, so it cannot die without that process, and no spare descriptor is needed.
@@ -20,10 +20,10 @@ mod announcer;
 mod calls;
 mod compressed;
 mod counters;
-mod engine;
 mod error_messages;
 mod event_collector;
 mod eviction;
+mod fault_loop;
 mod faults;
 mod flushing;
 mod lost_pages;
@@ -42,8 +42,8 @@ mod window;
 
 pub use calls::pager::{Compressed, Pager, Sharing};
 pub use counters::{Counter, Counters};
-pub use engine::fault_loop::{FaultLoop, LoopOptions, Resolver, Served};
 pub use error_messages::{PageUnavailable, PagerError};
+pub use fault_loop::{FaultLoop, LoopOptions, Resolver, Served};
 pub use flushing::writes_past_memory::PlaceSink;
 pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
 pub use not_inherited::NotInherited;

@@ -8,7 +8,8 @@ use weft_wire::{Code, Refusal, WireError};
 use crate::TlsFault;
 use crate::connections::damage::{ChecksumMismatch, is_damage};
 
-/// The code of [`TransportError::Unreachable`]. The errors of the pager and of the engine keep only such codes.
+/// The code of [`TransportError::Unreachable`]. The errors of the pager and of the transfer engine keep only such
+/// codes.
 pub(crate) const UNREACHABLE: &str = "unreachable";
 /// The code of corrupted bytes, among others.
 pub(crate) const BAD_FRAME: &str = Code::BadFrame.name();

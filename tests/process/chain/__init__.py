@@ -1,1 +1,1 @@
-"""Byzantine fault tolerant coordinators, with the real consensus engine."""
+"""Byzantine fault tolerant coordinators, with the real CometBFT."""

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from harness.chain import RealChain, engine_path
+from harness.chain import RealChain, cometbft_path
 from harness.ports import free_port
 from harness.processes import Service, environment, run_module
 from harness.servers import Coordinator, attempt
@@ -55,7 +55,7 @@ def test_log_is_rebuilt_from_celestia_after_all_disks_are_lost(tmp_path):
 
 
 def test_demo():
-    done = run_module("weft.cli", "demo", "chain", PATH=engine_path())
+    done = run_module("weft.cli", "demo", "chain", PATH=cometbft_path())
     assert (done.returncode, "no forged event is in the log" in done.stdout) == (0, True), done.stdout + done.stderr
     without = run_module("weft.cli", "demo", "chain", PATH="/nowhere")
     assert (without.returncode, INSTALL in without.stderr) == (1, True), without.stderr

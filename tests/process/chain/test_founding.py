@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from harness.chain import RealChain, engine_path
+from harness.chain import RealChain, cometbft_path
 from harness.processes import run_module
 from harness.servers import Coordinator, attempt
 from harness.waiting import wait_until
@@ -25,7 +25,7 @@ ARRAY = "import numpy, weft; a = weft.connect(timeout=60).array('{}'{}); assert 
 def test_three_commands_migrate_a_cluster_with_its_data(hosts):
     """The recipe's steps, with encryption. Then the secret is rotated, and the chain is founded again."""
     *members, user = hosts
-    ada, path = members[0], ("env", f"PATH={engine_path()}", "WEFT_DISCOVERY=off")
+    ada, path = members[0], ("env", f"PATH={cometbft_path()}", "WEFT_DISCOVERY=off")
     ada.run(*path, "weft", "up", "--lend", "16MiB")
     invitation = f"{ada.run('weft', 'secret', 'show').strip()}@{ada.address}"
     for machine in (members[1], user):

@@ -91,10 +91,10 @@ def test_stopped_writer_hands_over_without_a_lease(tmp_path):
         chain.found()
         chain.start()
         first = chain.writer()
-        engine = first.engine_pid()
+        cometbft = first.cometbft_pid()
         first.child.terminate()
         assert first.end()[0] == 0
-        assert not os.path.exists(f"/proc/{engine}")  # noqa: PTH110
+        assert not os.path.exists(f"/proc/{cometbft}")  # noqa: PTH110
         chain.writer([member for member in chain.members if member is not first])
 
 
@@ -155,17 +155,17 @@ def test_local_state_is_not_authoritative(chain):
 
 
 @pytest.mark.long
-def test_engine_is_private(chain, tmp_path):
+def test_cometbft_is_private(chain, tmp_path):
     chain.start()
     member = chain.members[0]
     home = next(member.directory.glob("chain/*/engine"))
     assert stat.S_IMODE(home.stat().st_mode) == 0o700
-    sockets = {os.readlink(path) for path in (ROOT / f"/proc/{member.engine_pid()}/fd").iterdir()}  # noqa: PTH115
+    sockets = {os.readlink(path) for path in (ROOT / f"/proc/{member.cometbft_pid()}/fd").iterdir()}  # noqa: PTH115
     rows = [line.split() for name in ("tcp", "tcp6") for line in (ROOT / f"/proc/net/{name}").read_text().splitlines()]
     listening = [int(row[1][-4:], 16) for row in rows if row[3] == "0A" and f"socket:[{row[9]}]" in sockets]
     assert listening == [member.engine_port]
 
-    # An engine with the right genesis file, and a key that is not a member's.
+    # A CometBFT with the right genesis file, and a key that is not a member's.
     stranger = tmp_path / "stranger"
     shutil.copytree(home / "config", stranger / "config")
     genesis = stranger / "config/genesis.json"
@@ -175,17 +175,17 @@ def test_engine_is_private(chain, tmp_path):
     for name in ("node_key.json", "priv_validator_key.json"):
         (stranger / "config" / name).unlink()
     flags = ("--proxy_app", "noop", "--p2p.laddr", f"tcp://127.0.0.1:{free_port()}", "--log_level", "info")
-    with chain.engine(stranger, *flags) as engine:
+    with chain.cometbft(stranger, *flags) as cometbft:
         wait_until(
-            lambda: engine.log.count("Reconnecting to peer") >= 6,
+            lambda: cometbft.log.count("Reconnecting to peer") >= 6,
             deadline_s=DEADLINE_S,
-            describe_failure=lambda: engine.log,
+            describe_failure=lambda: cometbft.log,
         )
-        assert "wrong Block.Header.AppHash" not in engine.log, "it has received a block"
+        assert "wrong Block.Header.AppHash" not in cometbft.log, "it has received a block"
 
 
 @pytest.mark.long
-def test_engine_that_cannot_start_is_quoted(chain):
+def test_cometbft_that_cannot_start_is_quoted(chain):
     member = chain.members[0]
     member.start()
     member.kill()
@@ -211,7 +211,7 @@ def test_events_begin_with_the_chain(chain):
 
 
 @pytest.mark.long
-def test_member_finds_its_engine_without_the_path(chain):
+def test_member_finds_its_cometbft_without_the_path(chain):
     """As after a reboot, when systemd starts it."""
     chain.start()
     member = chain.members[0]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.chain import engine_path
+from harness.chain import cometbft_path
 from harness.network import machines
 from harness.waiting import wait_until
 from tests.process.conftest import PROGRAMS
@@ -71,7 +71,7 @@ def test_full_pool_of_0_5_is_upgraded_under_a_job(tmp_path, last_release):
 @pytest.mark.parametrize("is_chain", [False, True], ids=["sqlite", "chain"])
 def test_pool_of_0_5_is_upgraded_under_its_programs(tmp_path, last_release, is_chain):
     python = str(last_release)
-    earlier, path = str(Path(python).with_name("weft")), ("env", f"PATH={engine_path()}")
+    earlier, path = str(Path(python).with_name("weft")), ("env", f"PATH={cometbft_path()}")
     with machines(tmp_path, "ada", "bob", "cyd", "dee") as four, ExitStack() as stack:
         ada, *_, dee = four
         invitation = re.search(r"--join (\S+)", ada.run(earlier, "up", "--lend", "96MiB"))[1]

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from harness.chain import engine_path
+from harness.chain import cometbft_path
 from harness.journal_servers import PostgresServer, nats_program
 from harness.machines import DEADLINE_S
 from harness.network import machines
@@ -106,7 +106,7 @@ def loopback(site):
 
 
 def chain(site):
-    site.variables["PATH"] = engine_path()
+    site.variables["PATH"] = cometbft_path()
     members = " ".join(host.run("weft", "chain", "key").strip() for host in site.hosts)
     site.run(site.ada, f"weft chain found chain.json {members}")
     site.variables["WEFT_CHAIN"] = str(site.ada.home / "chain.json")

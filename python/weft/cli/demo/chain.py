@@ -1,6 +1,6 @@
 """`weft demo chain`: four coordinators keep one log, while one is killed, one is wiped, and one forges events.
 
-All four are real processes with the real consensus engine. Only one is faulty at a time, which is all that four
+All four are real processes with the real CometBFT. Only one is faulty at a time, which is all that four
 tolerate.
 """
 

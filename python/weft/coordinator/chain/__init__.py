@@ -3,7 +3,7 @@
     writer        signs the waiting commands as a request, and answers their callers at the commit
     requests      the format of a request
     blocks        the pure function from requests to a block
-    application   what the consensus engine calls
+    application   what CometBFT calls
     cache         the journal and the checkpoint, which only save replaying the chain
     writer_watch  polls the writer, and complains when it is unresponsive
     member        assembles these parts

@@ -1,4 +1,4 @@
-"""What the consensus engine calls: it admits requests, proposes and checks blocks, and commits them."""
+"""What CometBFT calls: it admits requests, proposes and checks blocks, and commits them."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ AHEAD_MS_MAX: Final = 60_000
 REQUESTS_BYTES_MAX: Final = 2 * TRANSACTION_BYTES_MAX
 """The requests of one block."""
 _ADMITTED_MAX: Final = 8
-"""Requests of one member between two commits, so that it cannot fill the engine's queue. An honest one needs two."""
+"""Requests of one member between two commits, so that it cannot fill CometBFT's queue. An honest one needs two."""
 
 _head_decoder: Final = msgspec.msgpack.Decoder(Head)
 

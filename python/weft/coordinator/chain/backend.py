@@ -20,7 +20,7 @@ from weft.coordinator.chain.cache import Cached, ChainCache
 from weft.coordinator.chain.requests import Request, Submitted, sign_request
 from weft.coordinator.writer.deciding import Pending
 from weft.coordinator.writer.writer import Writer
-from weft.ledger.cometbft.interface import TRANSACTION_BYTES_MAX, Engine
+from weft.ledger.cometbft.interface import TRANSACTION_BYTES_MAX, CometBft
 from weft.ledger.core.command_fields import check_fields
 from weft.ledger.core.dispatch import NEEDS_SILENT_NODES
 from weft.ledger.core.state import Draft
@@ -48,7 +48,7 @@ class ChainPorts:
 
     chain: Chain
     key: SigningKey
-    engine: Engine
+    cometbft: CometBft
     cache: ChainCache
     cached: Cached
     connect: Callable[[str], AsyncHttp]
@@ -191,7 +191,7 @@ class ChainBackend:
     async def _offer(self, request: Request, outcomes: "asyncio.Future[list[Outcome] | None]") -> list[Outcome] | None:
         while not outcomes.done() and not self._is_overdue():
             request = replace(request, number=self.marks.members[self.member].number + 1)
-            is_admitted = await self._ports.engine.broadcast(sign_request(request, self._ports.key))
+            is_admitted = await self._ports.cometbft.broadcast(sign_request(request, self._ports.key))
             await asyncio.wait({outcomes}, timeout=_OFFER_AGAIN_S if is_admitted else _NOT_ADMITTED_S)
             request = replace(request, attempt=request.attempt + 1)
         return outcomes.result() if outcomes.done() else None

@@ -30,7 +30,7 @@ from weft.model.ids import Cause, Position, RequestId, Term
 from weft.model.keyring import Phase
 
 EVENT_BYTES_MAX: Final = 8 * MIB
-"""The events of one block. With its requests, it then stays below the engine's limit."""
+"""The events of one block. With its requests, it then stays below CometBFT's limit."""
 OF_ANY_MEMBER: Final = frozenset({commands.DescribeNode, commands.RegisterObject, commands.ConfigureScheduler})
 """The commands that depend on no heartbeat. All others count only if they come from the writer."""
 

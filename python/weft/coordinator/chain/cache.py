@@ -1,9 +1,9 @@
 """A member's journal and snapshots, which only save replaying the chain, and the checkpoint that vouches for them.
 
 A commit appends its batch, and then overwrites the checkpoint without a sync. At the start, the journal counts up to
-the checkpoint, and the engine commits the later blocks again. If the two disagree in any way, the cache is erased, and
-the engine commits all blocks again. The checkpoint is signed with the machine's key, so editing the journal has no
-other effect. It is among the engine's data, so that it is never ahead of the engine's blocks.
+the checkpoint, and CometBFT commits the later blocks again. If the two disagree in any way, the cache is erased, and
+CometBFT commits all blocks again. The checkpoint is signed with the machine's key, so editing the journal has no
+other effect. It is among CometBFT's data, so that it is never ahead of CometBFT's blocks.
 """
 
 import asyncio

@@ -20,8 +20,8 @@ from weft.coordinator.chain.backend import ChainPorts
 from weft.coordinator.chain.cache import ChainCache
 from weft.coordinator.chain.requests import chain_key
 from weft.coordinator.cluster_keys import ClusterKeys
-from weft.ledger.cometbft.engine import CometEngine
 from weft.ledger.cometbft.home import DATA, listen_host, write_home
+from weft.ledger.cometbft.process import CometBftProcess
 from weft.ledger.cometbft.program import find_program
 from weft.ledger.journal.sqlite import TAIL_NOTE, SqliteJournal
 from weft.ledger.journal.tail_note import read_tail
@@ -52,7 +52,7 @@ def cache_of(chain: Chain, directory: Path, publisher: SigningKey) -> ChainCache
 async def open_member(
     chain: Chain, own: ChainMember, directory: Path, keys: ClusterKeys, env: Mapping[str, str], log: Log
 ) -> ChainPorts:
-    """Prepare the engine, and load the cache. The caller has locked the directory. Raises `Misconfigured`."""
+    """Prepare CometBFT, and load the cache. The caller has locked the directory. Raises `Misconfigured`."""
     check_rules(chain)
     program, key, home = find_program(directory), member_key(directory), _home(chain, directory)
     _check_port(own)
@@ -70,8 +70,8 @@ async def open_member(
         encryption = CoordinatorEncryption(url, keyring=lambda: keys.keyring, env=own_env)
         return AsyncHttpxHttp(url, encryption=encryption, fails_over=False, is_trusted=False)
 
-    engine = CometEngine(program, home, chain, own, log)
-    return ChainPorts(chain, key, engine, cache, await cache.open(SqliteJournal, log), connect)
+    cometbft = CometBftProcess(program, home, chain, own, log)
+    return ChainPorts(chain, key, cometbft, cache, await cache.open(SqliteJournal, log), connect)
 
 
 def _home(chain: Chain, directory: Path) -> Path:
@@ -103,7 +103,7 @@ def _check_port(own: ChainMember) -> None:
         socket.create_server((host, own.engine_port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
     except OSError as error:
         raise Misconfigured(
-            f"the consensus engine cannot listen on {config.join_address(host, own.engine_port)}: {error.strerror}; "
+            f"CometBFT cannot listen on {config.join_address(host, own.engine_port)}: {error.strerror}; "
             "stop the program that uses this port",
             variable=VARIABLE,
         ) from error

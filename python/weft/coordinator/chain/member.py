@@ -18,7 +18,7 @@ _BEHIND_MAX: Final = 2
 
 
 class Member:
-    """Runs the engine and the polls."""
+    """Runs CometBFT and the polls."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Member:
         self._ports, self._log = ports, log
         self._on_begun, self._on_followed = on_begun, on_followed
         self._was_writer = False
-        self._engine: asyncio.Task[None] | None = None
+        self._cometbft: asyncio.Task[None] | None = None
         backend.on_block, backend.await_writer = self._on_block, self._await_writer
         backend.writer.lease_with(self.watch.lease_holds)
         metrics.gauge("weft_term", "The latest term that this coordinator has seen in the log.", self._term)
@@ -54,30 +54,30 @@ class Member:
         return self.watch.sees_writer
 
     async def start(self) -> None:
-        """The cache is loaded already, and the engine starts only when everything listens to the writer."""
+        """The cache is loaded already, and CometBFT starts only when everything listens to the writer."""
         self._log.info("member of a chain", chain=self._ports.chain.chain_id, height=self.backend.height)
 
     async def run(self) -> None:
-        """Poll until cancelled. The engine runs on until `leave`. Raises if it fails."""
+        """Poll until cancelled. CometBFT runs on until `leave`. Raises if it fails."""
         self._on_followed()
-        self._engine = asyncio.create_task(self._ports.engine.run(self.application), name="engine")
-        while not self._engine.done():
+        self._cometbft = asyncio.create_task(self._ports.cometbft.run(self.application), name="cometbft")
+        while not self._cometbft.done():
             if not self.backend.writer.is_leader:
                 self._on_followed()
             await self.watch.check()
-        self._engine.result()
+        self._cometbft.result()
 
     async def leave(self) -> None:
-        """Stop the engine, after the writer's last request."""
-        if self._engine is not None:
-            self._engine.cancel()
-            await asyncio.wait({self._engine})
+        """Stop CometBFT, after the writer's last request."""
+        if self._cometbft is not None:
+            self._cometbft.cancel()
+            await asyncio.wait({self._cometbft})
         await self.watch.close()
 
     def find_trouble(self) -> str | None:
         """Why this writer cannot write; None if it can, and for a follower."""
         chain, backend = self._ports.chain, self.backend
-        is_cut_off = self._ports.engine.peer_count == 0 and backend.is_waiting
+        is_cut_off = self._ports.cometbft.peer_count == 0 and backend.is_waiting
         if backend.writer.is_leader and (self.watch.is_stuck or is_cut_off or not backend.writer.holds_lease):
             return f"writes fail because fewer than {chain.quorum} of the chain's {len(chain.members)} members work"
         return None

@@ -26,7 +26,7 @@ class Submitted(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The `number`-th request of a member. Only one with each number commits, so none is repeated.
 
-    `nonce` tells the member whether that one was its own, and not an earlier process's. `attempt` makes the engines
+    `nonce` tells the member whether that one was its own, and not an earlier process's. `attempt` makes the mempools
     pass the request on again. `reign` is the term that began with the writer's election, as far as the member knows.
     If it `complains` of that writer, its `process` stands for the next term. `secret_id` names its newest secret,
     as `format_secret` does.

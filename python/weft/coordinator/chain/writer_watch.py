@@ -87,7 +87,7 @@ class WriterWatch:
     async def ask(self, member: int, height: int = 0) -> MemberState | None:
         """The state of another member, which waits a little for `height`; None if it does not respond."""
         backend, chain = self._backend, self._ports.chain
-        supports = not backend.complains and self._ports.engine.peer_count > 0
+        supports = not backend.complains and self._ports.cometbft.peer_count > 0
         poll = ChainPoll(member=backend.member, height=height, supports=backend.marks.reign if supports else None)
         call = ApiCall(operation="poll_member", reply=MemberState, body=poll, token=self._token())
         if member not in self._links:
@@ -112,7 +112,7 @@ class WriterWatch:
             chain_id=self._ports.chain.chain_id,
             member=self._backend.member,
             height=self._backend.height,
-            peer_count=self._ports.engine.peer_count,
+            peer_count=self._ports.cometbft.peer_count,
             is_writing=self._backend.writer.is_writing and not self.is_stuck,
         )
 

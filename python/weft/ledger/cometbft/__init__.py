@@ -1,1 +1,1 @@
-"""Runs CometBFT, the consensus engine of a chain, as a private child process. It knows nothing of Weft's commands."""
+"""Runs CometBFT, which orders a chain's blocks, as a private child process. It knows nothing of Weft's commands."""

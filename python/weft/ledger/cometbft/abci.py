@@ -38,7 +38,7 @@ class _Method(IntEnum):
 
 
 class AbciService:
-    """Answers the four connections of an engine. Only the nodes in `peer_ids` may connect to that engine."""
+    """Answers CometBFT's four connections. Only the nodes in `peer_ids` may connect to it."""
 
     def __init__(self, application: Application, peer_ids: Collection[str]) -> None:
         self._application = application

@@ -1,4 +1,4 @@
-"""Writes an engine's home directory: its configuration, its keys and its genesis file.
+"""Writes CometBFT's home directory: its configuration, its keys and its genesis file.
 
 The machine's key is both the validator key and the node key, so a chain file needs one key for each member. Weft's own
 signatures begin with a prefix that no message of CometBFT has.
@@ -59,7 +59,7 @@ def node_id(member: ChainMember) -> str:
 
 
 def peer_address(member: ChainMember) -> str:
-    """Where engines dial a member."""
+    """Where the others dial a member's CometBFT."""
     return f"{node_id(member)}@{join_address(host_and_port(member)[0], member.engine_port)}"
 
 
@@ -70,7 +70,7 @@ def listen_host(member: ChainMember) -> str:
 
 
 def write_home(home: Path, chain: Chain, own: ChainMember, key: SigningKey) -> None:
-    """Write everything but the engine's data. Raises `OSError`."""
+    """Write everything but CometBFT's data. Raises `OSError`."""
     for folder in (home, home / "config", home / DATA):
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     settings = _SETTINGS | {

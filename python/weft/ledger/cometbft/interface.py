@@ -1,4 +1,4 @@
-"""What a consensus engine and its application expect of each other. tests/conformance checks every engine."""
+"""What CometBFT and its application expect of each other. tests/conformance checks the real one and the fake."""
 
 from collections.abc import Sequence
 from typing import Final, Protocol
@@ -19,7 +19,7 @@ class Application(Protocol):
         """The number of committed blocks."""
 
     def resume(self) -> int:
-        """An engine starts, without waiting transactions. Returns the height; it commits the later blocks again."""
+        """CometBFT starts, without waiting transactions. Returns the height; it commits the later blocks again."""
 
     def admit(self, transaction: bytes) -> bool:
         """Whether a new transaction may wait for a block."""
@@ -37,7 +37,7 @@ class Application(Protocol):
         """Apply the next block, for which more than two thirds of the members have voted."""
 
 
-class Engine(Protocol):
+class CometBft(Protocol):
     """Orders the blocks of one member."""
 
     @property
@@ -45,7 +45,7 @@ class Engine(Protocol):
         """How many other members it is connected to."""
 
     async def run(self, application: Application) -> None:
-        """Run until cancelled. Raises what the application raises, and `Failed` if the engine cannot run."""
+        """Run until cancelled. Raises what the application raises, and `Failed` if CometBFT cannot run."""
 
     async def broadcast(self, transaction: bytes) -> bool:
         """Offer a transaction to all members; returns whether this one has admitted it. It may still be lost."""

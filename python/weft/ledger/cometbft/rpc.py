@@ -1,4 +1,4 @@
-"""Calls an engine's JSON-RPC methods on its Unix socket."""
+"""Calls CometBFT's JSON-RPC methods on its Unix socket."""
 
 import asyncio
 from typing import Final
@@ -35,12 +35,12 @@ class Network(msgspec.Struct):
 
     @property
     def peer_ids(self) -> set[str]:
-        """The node ids of the connected engines."""
+        """The node ids of the connected peers."""
         return {peer.node_info.id for peer in self.peers or ()}
 
 
 async def call[T](path: str, method: str, kind: type[T], **parameters: object) -> T | None:
-    """The result; None if the engine is not running, does not respond in time, or returns an error or another kind."""
+    """The result; None if CometBFT is not running, does not respond in time, or returns an error or another kind."""
     body = msgspec.json.encode({"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters})
     try:
         async with asyncio.timeout(_CALL_S):

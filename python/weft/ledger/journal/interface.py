@@ -25,14 +25,14 @@ from weft.model.digest_encoding import Digest
 from weft.model.ids import Position
 
 BATCH_BYTES_MAX: Final = 64 * MIB
-"""The largest batch for any journal engine. An engine may allow less."""
+"""The largest batch for any journal backend. A backend may allow less."""
 JOURNAL_APPEND_MS_MAX: Final = 4_000
 """For one append."""
 assert JOURNAL_APPEND_MS_MAX < REQUEST_MS_MAX, "an append ends before the request that waits for it"
 JOURNAL_READ_BYTES_MAX: Final = 4 * MIB
-"""The most that one read from an engine returns, except a single larger batch. Decoded events take ten times that."""
+"""The most that one read from a backend returns, except a single larger batch. Decoded events take ten times that."""
 JOURNAL_CONNECT_MS_MAX: Final = 10_000
-"""For reaching an engine at the start: enough for one that was just started to elect a leader and listen."""
+"""For reaching a server at the start: enough for one that was just started to elect a leader and listen."""
 
 
 class Journal(Protocol):

@@ -79,7 +79,7 @@ _WRONG_SEQUENCE: Final = "wrong last sequence"
 _READ_COUNT_MAX: Final = 512
 _LOST_S_MAX: Final = 2.0
 """How long a client may try to reconnect by itself. Closing a dead connection can block it for many minutes."""
-_ENGINE_ERRORS: Final = (NatsError, JetStreamError, OSError, TimeoutError)
+_SERVER_ERRORS: Final = (NatsError, JetStreamError, OSError, TimeoutError)
 
 
 class NatsJournal:
@@ -118,7 +118,7 @@ class NatsJournal:
                 "the token, in WEFT_JOURNAL",
                 variable="WEFT_JOURNAL",
             ) from error
-        except _ENGINE_ERRORS as error:
+        except _SERVER_ERRORS as error:
             raise JournalFailed(f"cannot reach {place.shown}: {_reason(error)}", path=place.shown) from error
         await check_version(connection, place)
         journal = cls(place, connection)
@@ -151,7 +151,7 @@ class NatsJournal:
                 answer = await jetstream.publish(
                     self._subject, sealed.body, timeout=JOURNAL_TRY_MS / 1_000, headers=headers
                 )
-            except _ENGINE_ERRORS as error:
+            except _SERVER_ERRORS as error:
                 if isinstance(error, APIError) and _WRONG_SEQUENCE in (error.description or ""):
                     if sent_before and await self._is_there(expected_position + 1, name):
                         break
@@ -231,7 +231,7 @@ class NatsJournal:
             return
         if not self._listens or self._connection.is_closed:
             # Only followers wait, and only they subscribe; a writer would only receive its own batches.
-            with contextlib.suppress(*_ENGINE_ERRORS):
+            with contextlib.suppress(*_SERVER_ERRORS):
                 await self._context()
                 await self._connection.subscribe(f"{self._subject}.kept", cb=self._on_stored)
                 self._listens = True
@@ -293,9 +293,9 @@ class NatsJournal:
                 try:
                     found = await self._create_stream(wanted)
                     break
-                except _ENGINE_ERRORS as error:
+                except _SERVER_ERRORS as error:
                     last: Exception = error
-            except _ENGINE_ERRORS as error:
+            except _SERVER_ERRORS as error:
                 last = error
             # A refusal is final. Errors of servers that still connect to each other, or create the stream right now,
             # are no refusals.
@@ -393,7 +393,7 @@ class NatsJournal:
             count = min(_READ_COUNT_MAX, last - first + 1)
             try:
                 found = await self._ask(first, count)
-            except _ENGINE_ERRORS as error:
+            except _SERVER_ERRORS as error:
                 if loop.time() >= deadline_s:
                     raise self._failed("read", error) from error
                 found = []
@@ -441,7 +441,7 @@ class NatsJournal:
             await (await self._context()).get_msg(self._stream, seq=position)
         except NotFoundError:
             return damaged(self.path, position, "is missing")
-        except _ENGINE_ERRORS as error:
+        except _SERVER_ERRORS as error:
             return self._failed("read", error)
         return self._failed("read", TimeoutError(f"no replica returned position {position} within {REQUEST_MS_MAX} ms"))
 
@@ -462,7 +462,7 @@ class NatsJournal:
     def _failing(self, what: str) -> Iterator[None]:
         try:
             yield
-        except _ENGINE_ERRORS as error:
+        except _SERVER_ERRORS as error:
             raise self._failed(what, error) from error
 
     def _failed(self, what: str, error: Exception) -> JournalFailed:

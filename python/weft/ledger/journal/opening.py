@@ -1,4 +1,4 @@
-"""Opens the configured journal. The client library of an engine is imported only if that engine is used."""
+"""Opens the configured journal. The client library of a backend is imported only if that backend is used."""
 
 from pathlib import Path
 

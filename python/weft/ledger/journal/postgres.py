@@ -132,7 +132,7 @@ _LOST: Final = (*_GONE, asyncpg.InterfaceError)
 """Errors of a request whose connection the server has closed, at any moment."""
 _PAUSE_S: Final = 0.05
 """Pause between attempts while a server is starting."""
-_ENGINE_ERRORS: Final = (asyncpg.PostgresError, asyncpg.InterfaceError, _ENDED_BEFORE, OSError, TimeoutError)
+_SERVER_ERRORS: Final = (asyncpg.PostgresError, asyncpg.InterfaceError, _ENDED_BEFORE, OSError, TimeoutError)
 
 
 class PostgresJournal:
@@ -173,7 +173,7 @@ class PostgresJournal:
                     reset=_keep_session,
                     session=_SESSION,
                 )
-        except (*_ENGINE_ERRORS, ValueError) as error:
+        except (*_SERVER_ERRORS, ValueError) as error:
             raise JournalFailed(f"cannot reach {place.shown}: {_reason(error)}", path=place.shown) from error
         journal = cls(place, hosts, pool)
         try:
@@ -208,7 +208,7 @@ class PostgresJournal:
                         self._unconfirmed.add(batch.position)
                         self._close_writer()
                         await asyncio.sleep(_PAUSE_S)
-        except _ENGINE_ERRORS as error:
+        except _SERVER_ERRORS as error:
             # The server may still carry out the request, and this connection cannot show whether it does.
             self._unconfirmed.add(batch.position)
             self._close_writer()
@@ -275,7 +275,7 @@ class PostgresJournal:
             return
         self._notified.clear()
         if self._listener is None or self._listener.is_closed():
-            with contextlib.suppress(*_ENGINE_ERRORS, JournalFailed):
+            with contextlib.suppress(*_SERVER_ERRORS, JournalFailed):
                 await self._listen()
                 # A batch that was appended before this process listened is not announced again.
                 if await self.tail() > after:
@@ -366,7 +366,7 @@ class PostgresJournal:
             )
         try:
             await self._hosts.check_sessions()
-        except _ENGINE_ERRORS as error:
+        except _SERVER_ERRORS as error:
             raise JournalFailed(f"cannot reach {self.path}: {_reason(error)}", path=self.path) from error
         await self._check_standbys()
         missing = await self._ask("prepare", self._make_schema)
@@ -380,7 +380,7 @@ class PostgresJournal:
             # Prepared now instead of at the first append, because it takes as long as some forty batches.
             async with asyncio.timeout(REQUEST_MS_MAX / 1_000):
                 await self._open_writer()
-        except _ENGINE_ERRORS as error:
+        except _SERVER_ERRORS as error:
             raise JournalFailed(f"cannot prepare {self.path}: {_reason(error)}", path=self.path) from error
 
     async def _check_standbys(self) -> None:
@@ -481,7 +481,7 @@ class PostgresJournal:
         *,
         is_repeatable: bool = True,
     ) -> T:
-        """Send a request with a deadline. Errors of the engine become `JournalFailed`.
+        """Send a request with a deadline. Errors of the server become `JournalFailed`.
 
         `is_repeatable` means that the request gives the same answer if it already took effect and only the answer was
         lost.
@@ -495,7 +495,7 @@ class PostgresJournal:
                     with contextlib.suppress(*(_LOST if is_repeatable else (_ENDED_BEFORE,))):
                         return await self._ask_once(question)
                 return await self._ask_once(question)
-        except _ENGINE_ERRORS as error:
+        except _SERVER_ERRORS as error:
             raise JournalFailed(f"cannot {what} {self.path}: {_reason(error)}", path=self.path) from error
 
     async def _ask_once[T](self, question: Callable[[Any], Awaitable[T]]) -> T:

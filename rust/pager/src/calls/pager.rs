@@ -293,10 +293,12 @@ impl Pager {
             *self.collecting.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(thread);
         }
         for index in 0..options.threads {
-            let engine = WindowFaults::new_loop(&self.target, Some(index), options);
-            let mut engine = engine.map_err(PagerError::system("create a fault loop"))?;
-            engine.memory().range = range_loop.take();
-            threads.push(spawn(&format!("weft-fault-{index}"), move || engine.serve()).map_err(PagerError::no_thread)?);
+            let fault_loop = WindowFaults::new_loop(&self.target, Some(index), options);
+            let mut fault_loop = fault_loop.map_err(PagerError::system("create a fault loop"))?;
+            fault_loop.memory().range = range_loop.take();
+            threads.push(
+                spawn(&format!("weft-fault-{index}"), move || fault_loop.serve()).map_err(PagerError::no_thread)?,
+            );
         }
         self.range = range;
         if self.target.local().is_some() {

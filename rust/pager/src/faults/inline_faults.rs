@@ -21,8 +21,8 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::signal;
 
-use crate::engine::fault_loop::FaultLoop;
 use crate::error_messages::PagerError;
+use crate::fault_loop::FaultLoop;
 use crate::faults::window_faults::WindowFaults;
 use crate::options::SERVERS;
 

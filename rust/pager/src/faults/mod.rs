@@ -1,4 +1,4 @@
-//! Page faults of a window: connects it to the fault engine, in threads of the pager or in the thread that touched a page.
+//! Page faults of a window: connects it to the fault loop, in threads of the pager or in the thread that touched a page.
 
 pub(crate) mod inline_faults;
 pub(crate) mod window_faults;

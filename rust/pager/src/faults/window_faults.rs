@@ -1,4 +1,4 @@
-//! A window as the fault engine sees it: where a missing page is, and how it gets into the window.
+//! A window as the fault loop sees it: where a missing page is, and how it gets into the window.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,7 +16,7 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::Waker;
 
-use crate::engine::fault_loop::{FaultLoop, LoopOptions, Resolver, Served};
+use crate::fault_loop::{FaultLoop, LoopOptions, Resolver, Served};
 use crate::options::Options;
 use crate::sharing::range_loop::RangeLoop;
 use crate::window::arrived_pages::{Content, RunPart};

@@ -16,7 +16,7 @@ use weft_sys::clock;
 use weft_sys::readiness::{Interest, Timer};
 
 use crate::announcer::{AWAIT_OR_REMOVE, UNANSWERED};
-use crate::engine::fault_loop::Resolver;
+use crate::fault_loop::Resolver;
 use crate::sharing::connections::Connections;
 use crate::sharing::huge_fetches::HugeFetches;
 use crate::sharing::memory::RangeMemory;

@@ -36,7 +36,7 @@ impl Retry {
 
     /// Waits before the next attempt after an error with this code. Returns `false` if there is none.
     ///
-    /// The code is all that the errors of connections, of the pager and of the engine have in common.
+    /// The code is all that the errors of connections, of the pager and of the transfer engine have in common.
     pub fn wait(&mut self, code: &str) -> bool {
         self.next_pause(code).map(|pause| clock::asleep(pause, || std::thread::sleep(pause))).is_some()
     }

@@ -24,15 +24,15 @@ _STARTS_MAX: Final = 3
 _STEADY_S: Final = 30.0
 _RESTART_S: Final = 1.0
 _PEERS_S: Final = 2.0
-"""How often missing members are dialled. The engine's own pauses grow to hours during a long partition."""
+"""How often missing members are dialled. CometBFT's own pauses grow to hours during a long partition."""
 _LINE_BYTES_MAX: Final = 500
 _HALTED: Final = b"CONSENSUS FAILURE"
 """After this line the process keeps running, but votes no more."""
 _CAUSES: Final = (_HALTED, b"panic", b"ERROR:", b"Error ")
 
 
-class CometEngine:
-    """The engine of the member `own`, whose `home` has been written."""
+class CometBftProcess:
+    """The CometBFT process of the member `own`, whose `home` has been written."""
 
     def __init__(self, program: str, home: Path, chain: Chain, own: ChainMember, log: Log) -> None:
         self.peer_count = 0
@@ -42,7 +42,7 @@ class CometEngine:
         self._connections: set[asyncio.Task[None]] = set()
 
     async def run(self, application: Application) -> None:
-        """As `Engine.run`."""
+        """As `CometBft.run`."""
         service = AbciService(application, [node_id(member) for member in self._others])
         failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -76,7 +76,7 @@ class CometEngine:
             os.close(descriptor)
 
     async def broadcast(self, transaction: bytes) -> bool:
-        """As `Engine.broadcast`."""
+        """As `CometBft.broadcast`."""
         result = await rpc.call(f"{self._near_home}/{RPC_SOCKET}", "broadcast_tx_sync", rpc.Broadcast, tx=transaction)
         return result is not None and result.code == 0
 
@@ -146,7 +146,7 @@ class CometEngine:
 
 
 async def _read_cause(output: asyncio.StreamReader) -> str:
-    """Read the output until the engine exits or halts; returns the first line that names a fatal error."""
+    """Read the output until CometBFT exits or halts; returns the first line that names a fatal error."""
     cause, rest = b"", b""
     while _HALTED not in cause and (chunk := await output.read(1 << 16)):
         *lines, rest = (rest + chunk).split(b"\n")

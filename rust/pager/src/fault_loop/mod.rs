@@ -1,8 +1,8 @@
 //! The event loop that drives a [`FaultTable`]. Windows and guests each run it over their own memory.
 //!
-//! One turn waits for an event, reads all pending faults, sends their reads with one write for each lender, and installs
-//! whatever has arrived. It never blocks on a lender or on capacity in the budget, and it never takes a lock of the program,
-//! least of all Python's.
+//! One turn waits for an event, reads all pending faults, sends their reads with one write for each lender, and
+//! installs whatever has arrived. It never blocks on a lender or on capacity in the budget, and it never takes a lock
+//! of the program, least of all Python's.
 //!
 //! * What if a lender is slow? Only its own reads wait. The table keeps their deadlines, even if the channel does not.
 //! * What if the program drops, moves or unmaps pages meanwhile? The [`Served`] memory marks their reads as stale.
@@ -149,15 +149,16 @@ impl<M: Served> FaultLoop<M> {
         for limit in [limit, self.table.sleep_max()].into_iter().flatten() {
             self.reactor.wake_at(now + limit);
         }
-        // With several faults pending, the program's other threads need the CPUs. A thread on this CPU cannot fault while
-        // the loop polls.
+        // With several faults pending, the program's other threads need the CPUs. A thread on this CPU cannot fault
+        // while the loop polls.
         let idle = match self.table.waiting() + self.resolving {
             0 if self.serves_peers() => self.await_peers(),
             0 if !self.follower.shares_cpu() => self.reactor.wait(Some(&mut self.fault_spin)),
             1 => self.await_reply(),
             _ => self.reactor.wait(None),
         }?;
-        // No step blocks, so one that takes long means that the process was stopped, which must not count for deadlines.
+        // No step blocks, so one that takes long means that the process was stopped, which must not count for
+        // deadlines.
         clock::asleep(Duration::ZERO, || {
             let is_readable = self.userfaultfd.as_ref().is_some_and(|watch| self.reactor.is_ready(watch));
             self.memory.collect(is_readable, idle, &mut self.faults)?;

@@ -1,4 +1,4 @@
-"""What a member relies on holds for CometBFT, and for the fake engine of the simulator."""
+"""What a member relies on holds for CometBFT, and for the simulator's fake of it."""
 
 import asyncio
 import io
@@ -7,13 +7,13 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from harness.chain import engine_path
+from harness.chain import cometbft_path
 from harness.ports import free_port
-from weft.ledger.cometbft.engine import CometEngine
 from weft.ledger.cometbft.home import write_home
+from weft.ledger.cometbft.process import CometBftProcess
 from weft.runtime.telemetry import Log
 from weft.testing.chain_machines import member_key, new_chain
-from weft.testing.fake_engine import FakeEngine, FakeNetwork
+from weft.testing.fake_cometbft import FakeCometBft, FakeNetwork
 
 pytestmark = [pytest.mark.process, pytest.mark.parametrize("kind", ["fake", "real"])]
 
@@ -55,18 +55,18 @@ class Recorder:
 
 class Members:
     def __init__(self, kind, folder):
-        self.applications, self.engines, self.tasks = [Recorder() for _ in range(4)], {}, {}
+        self.applications, self.processes, self.tasks = [Recorder() for _ in range(4)], {}, {}
         self._folder, self._kind = folder, kind
         chain = new_chain([f"http://127.0.0.1:{number}" for number in range(1, 5)])
         self._chain = replace(chain, members=tuple(replace(one, engine_port=free_port()) for one in chain.members))
-        self._program = shutil.which("cometbft", path=engine_path()) if kind == "real" else None
+        self._program = shutil.which("cometbft", path=cometbft_path()) if kind == "real" else None
         self._network = FakeNetwork(4)
 
     async def __aenter__(self):
         self.tasks["rounds"] = asyncio.create_task(self._network.run())
         for number in range(4):
             self.start(number)
-        await until(lambda: all(engine.peer_count == 3 for engine in self.engines.values()))
+        await until(lambda: all(cometbft.peer_count == 3 for cometbft in self.processes.values()))
         return self
 
     async def __aexit__(self, *_):
@@ -77,10 +77,10 @@ class Members:
         home, own = self._folder / str(number), self._chain.members[number]
         if self._kind == "real":
             write_home(home, self._chain, own, member_key(number))
-            self.engines[number] = CometEngine(self._program, home, self._chain, own, Log(io.StringIO(), int))
+            self.processes[number] = CometBftProcess(self._program, home, self._chain, own, Log(io.StringIO(), int))
         else:
-            self.engines[number] = FakeEngine(self._network, number)
-        self.tasks[number] = asyncio.create_task(self.engines[number].run(self.applications[number]))
+            self.processes[number] = FakeCometBft(self._network, number)
+        self.tasks[number] = asyncio.create_task(self.processes[number].run(self.applications[number]))
 
     async def stop(self, name):
         (task := self.tasks.pop(name)).cancel()
@@ -92,7 +92,7 @@ class Members:
         self._network.stored[number], self.applications[number] = 0, Recorder()
 
     async def write(self, transaction, among=range(4)):
-        assert await self.engines[0].broadcast(transaction)
+        assert await self.processes[0].broadcast(transaction)
         await until(lambda: all(transaction in self.applications[number].committed for number in among))
 
     async def agreed(self):
@@ -109,9 +109,9 @@ async def until(condition):
 
 async def test_members_commit_the_same_blocks_and_then_rest(kind, tmp_path):
     async with Members(kind, tmp_path) as members:
-        assert not await members.engines[0].broadcast(b"bad")
-        assert await members.engines[0].broadcast(b"stale")
-        assert not await members.engines[0].broadcast(b"stale") or members.applications[0].height
+        assert not await members.processes[0].broadcast(b"bad")
+        assert await members.processes[0].broadcast(b"stale")
+        assert not await members.processes[0].broadcast(b"stale") or members.applications[0].height
         for number in range(8):
             await members.write(b"%d" % number)
         assert await members.agreed() == [b"%d" % number for number in range(8)]

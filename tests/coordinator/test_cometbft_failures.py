@@ -1,10 +1,10 @@
-"""An engine that keeps failing is reported with the right remedy."""
+"""A CometBFT that keeps failing is reported with the right remedy."""
 
 import io
 
 import pytest
 
-from weft.ledger.cometbft import engine
+from weft.ledger.cometbft import process
 from weft.model.errors import Failed
 from weft.runtime.telemetry import Log
 from weft.testing.chain_machines import new_chain
@@ -12,10 +12,12 @@ from weft.testing.chain_machines import new_chain
 
 @pytest.mark.parametrize(("cause", "advises_deleting"), [("no space left on device", False), ("corrupted", True)])
 async def test_only_damaged_data_is_to_be_deleted(tmp_path, monkeypatch, cause, advises_deleting):
-    monkeypatch.setattr(engine, "_RESTART_S", 0)
+    monkeypatch.setattr(process, "_RESTART_S", 0)
     (program := tmp_path / "cometbft").write_text(f"#!/bin/sh\necho 'ERROR: write data/blockstore.db: {cause}'\n")
     program.chmod(0o700)
     chain = new_chain([f"http://127.0.0.1:{number}" for number in range(1, 5)])
     with pytest.raises(Failed, match=cause) as raised:
-        await engine.CometEngine(str(program), tmp_path, chain, chain.members[0], Log(io.StringIO(), int)).run(None)
+        await process.CometBftProcess(str(program), tmp_path, chain, chain.members[0], Log(io.StringIO(), int)).run(
+            None
+        )
     assert (f"delete {tmp_path}" in raised.value.message) == advises_deleting

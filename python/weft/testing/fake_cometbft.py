@@ -1,6 +1,6 @@
 """A stand-in for CometBFT, for simulations. It has no consensus protocol: one task sees all members, and plays a round.
 
-Like the real engine, it rotates the proposer, commits with the votes of more than two thirds, makes no block while
+Like the real CometBFT, it rotates the proposer, commits with the votes of more than two thirds, makes no block while
 nothing waits, passes a transaction on only once, and lets a member catch up without asking it. tests/conformance
 compares the two.
 """
@@ -16,15 +16,15 @@ _FAILED_ROUND_S: Final = 0.7
 
 
 class FakeNetwork:
-    """The engines of `count` members. `links` says whether two of them, by number, can talk now; or one, if equal."""
+    """The processes of `count` members. `links` says whether two, by number, can talk now; or one, if equal."""
 
     def __init__(self, count: int, links: Callable[[int, int], bool] = lambda _one, _other: True) -> None:
         self.blocks: list[Sequence[bytes]] = []
         """Every committed block."""
         self.stored = [0] * count
-        """How many blocks each engine has on its disk."""
+        """How many blocks each member has on its disk."""
         self.links = links
-        self.running: dict[int, FakeEngine] = {}
+        self.running: dict[int, FakeCometBft] = {}
         self.wake = asyncio.Event()
         self._quorum = count * 2 // 3 + 1
         self._turn = 0
@@ -32,14 +32,14 @@ class FakeNetwork:
     async def run(self) -> None:
         """Play rounds until cancelled."""
         while True:
-            for engine in list(self.running.values()):
-                engine.exchange()
-            if not any(engine.waiting for engine in self.running.values()):
+            for process in list(self.running.values()):
+                process.exchange()
+            if not any(process.waiting for process in self.running.values()):
                 self.wake.clear()
                 await asyncio.wait({waking := asyncio.ensure_future(self.wake.wait())}, timeout=1.0)
                 waking.cancel()
             await asyncio.sleep(_ROUND_S)
-            if any(engine.waiting for engine in self.running.values()) and not self._play_round():
+            if any(process.waiting for process in self.running.values()) and not self._play_round():
                 await asyncio.sleep(_FAILED_ROUND_S)
 
     def _play_round(self) -> bool:
@@ -47,32 +47,32 @@ class FakeNetwork:
         proposer = self.running.get(self._turn)
         if proposer is None or not proposer.is_ready:
             return False
-        voters = [engine for engine in (proposer, *proposer.peers()) if engine.is_ready]
-        if len(voters) < self._quorum or not any(engine.waiting for engine in voters):
+        voters = [process for process in (proposer, *proposer.peers()) if process.is_ready]
+        if len(voters) < self._quorum or not any(process.waiting for process in voters):
             return False
         block = list(proposer.application.propose(list(proposer.waiting)))
-        if sum(engine.application.accepts(block) for engine in voters) < self._quorum:
+        if sum(process.application.accepts(block) for process in voters) < self._quorum:
             return False
         self.blocks.append(block)
-        for engine in voters:
-            engine.store(len(self.blocks))
+        for process in voters:
+            process.store(len(self.blocks))
         return True
 
 
-class FakeEngine:
-    """The `Engine` of one process."""
+class FakeCometBft:
+    """The `CometBft` of one process."""
 
     application: Application
 
     def __init__(self, network: FakeNetwork, member: int) -> None:
-        self.waiting: dict[bytes, set[FakeEngine]] = {}
-        """The admitted transactions, each with the engines that it was passed to."""
+        self.waiting: dict[bytes, set[FakeCometBft]] = {}
+        """The admitted transactions, each with the processes that it was passed to."""
         self._network, self._member = network, member
         self._has_blocks = asyncio.Event()
 
     @property
     def peer_count(self) -> int:
-        """As `Engine.peer_count`."""
+        """As `CometBft.peer_count`."""
         return len(self.peers())
 
     @property
@@ -81,9 +81,9 @@ class FakeEngine:
         return self._network.links(self._member, self._member) and self.application.height == len(self._network.blocks)
 
     async def run(self, application: Application) -> None:
-        """As `Engine.run`."""
+        """As `CometBft.run`."""
         network, self.application = self._network, application
-        assert application.resume() <= network.stored[self._member], "the application is never ahead of its engine"
+        assert application.resume() <= network.stored[self._member], "the application is never ahead of its CometBFT"
         network.running[self._member] = self
         try:
             while True:
@@ -100,16 +100,16 @@ class FakeEngine:
                 del network.running[self._member]
 
     async def broadcast(self, transaction: bytes) -> bool:
-        """As `Engine.broadcast`."""
+        """As `CometBft.broadcast`."""
         if self._network.running.get(self._member) is not self or not self._admit(transaction):
             return False
         self._network.wake.set()
         return True
 
-    def peers(self) -> "list[FakeEngine]":
-        """The other engines that it can talk to."""
+    def peers(self) -> "list[FakeCometBft]":
+        """The other processes that it can talk to."""
         running, links = self._network.running.items(), self._network.links
-        return [engine for member, engine in running if member != self._member and links(self._member, member)]
+        return [process for member, process in running if member != self._member and links(self._member, member)]
 
     def exchange(self) -> None:
         """Pass transactions and blocks on."""
