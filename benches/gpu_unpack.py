@@ -64,14 +64,14 @@ class Bench:
 
     def loop(self, fragments: list[tuple[int, int, int]]) -> None:
         into, source, stream = int(self.target.handle), int(self.bounce.handle), self.stream.handle
-        for at, length, place in fragments:
-            self.driver.cuMemcpyDtoDAsync(into + place, source + at, length, stream)
+        for at, length, position in fragments:
+            self.driver.cuMemcpyDtoDAsync(into + position, source + at, length, stream)
 
     def batch(self, fragments: list[tuple[int, int, int]]) -> Callable[[], object]:
         into, source = int(self.target.handle), int(self.bounce.handle)
         buffer = self.core.Buffer.from_handle
         sources = [buffer(source + at, length, mr=None) for at, length, _ in fragments]
-        targets = [buffer(into + place, length, mr=None) for _, length, place in fragments]
+        targets = [buffer(into + position, length, mr=None) for _, length, position in fragments]
         copy_batch = importlib.import_module("cuda.core.utils").copy_batch
         return lambda: copy_batch(self.stream, sources, targets)
 
@@ -81,8 +81,8 @@ class Bench:
         code, *_ = self.driver.cuMemcpyDtoH(got.ctypes.data, int(self.target.handle), self.size)
         assert int(code) == 0, code
         expected = np.full(self.size, 0xEE, np.uint8)
-        for at, length, place in fragments:
-            expected[place : place + length] = self.random[at : at + length]
+        for at, length, position in fragments:
+            expected[position : position + length] = self.random[at : at + length]
         assert np.array_equal(got, expected), "the GPU gathered something else"
 
 

@@ -110,8 +110,8 @@ class Cluster:
     async def join(self, names: Iterable[str], *, keep: bool = False) -> list[Node]:
         """Registers nodes with their endpoints, and sends their first heartbeats."""
         nodes = [Node(name, keep) for name in names]
-        for place, node in enumerate(nodes):
-            endpoint = {"transport_type": "tcp", "tcp_addr": "10.0.0.1", "tcp_port": 1 + place % 65_535}
+        for index, node in enumerate(nodes):
+            endpoint = {"transport_type": "tcp", "tcp_addr": "10.0.0.1", "tcp_port": 1 + index % 65_535}
             machine = {"hostname": node.name, "ip_address": "10.0.0.1", "cpu_count": 4, "memory_mb": 1_024}
             body = {"node_id": node.name, "status": "active", "lend_bytes": LENT_BYTES, "endpoint": endpoint, **machine}
             await self.ask("POST", "/nodes", body)

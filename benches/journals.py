@@ -26,7 +26,7 @@ from harness.unavailable import if_available
 from weft.ledger.journal import Journal, SqliteJournal, open_shared_journal
 from weft.model.batch import SealedBatch
 from weft.model.ids import Position
-from weft.model.journal_address import JournalPlace
+from weft.model.journal_address import JournalLocation
 from weft.runtime.closing import closing
 
 BATCHES, EVENTS = 400, 64
@@ -53,8 +53,8 @@ async def ours(journal: Journal, log: list[SealedBatch]) -> Sample:
         return await timed(lambda sealed: journal.append(sealed, Position(sealed.batch.position - 1)), log)
 
 
-async def ours_at(place: JournalPlace, log: list[SealedBatch]) -> Sample:
-    return await ours(await open_shared_journal(place), log)
+async def ours_at(location: JournalLocation, log: list[SealedBatch]) -> Sample:
+    return await ours(await open_shared_journal(location), log)
 
 
 async def sqlite_client(path: Path, log: list[SealedBatch]) -> Sample:
@@ -131,7 +131,7 @@ def run() -> list[Row]:
                 rows += in_turn(
                     {"events_per_s": Row(kind, "events/s", "≥ 0.80")},
                     lambda: asyncio.run(client(server.url, f"own{next(turn)}", log)),  # noqa: B023
-                    lambda: asyncio.run(ours_at(server.place(f"ours{next(turn)}"), log)),
+                    lambda: asyncio.run(ours_at(server.location(f"ours{next(turn)}"), log)),
                 )
         heading(f"a restart after a kill ({RESTART_EVENTS} events; the floor is 2 s)")
         folder_of_log = fresh()

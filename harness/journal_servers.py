@@ -19,7 +19,7 @@ from harness.machines import Machine
 from harness.ports import free_port
 from harness.processes import DEADLINE_S, Service, environment
 from harness.unavailable import Unavailable
-from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.journal_address import JournalKind, JournalLocation
 
 NATS_READY = "Listening for client connections"
 
@@ -65,8 +65,8 @@ class NatsServer(Service):
         """A value for WEFT_JOURNAL."""
         return f"{self.url}/{name}?monitor=127.0.0.1:{self.monitor_port}"
 
-    def place(self, name: str) -> JournalPlace:
-        return JournalPlace(
+    def location(self, name: str) -> JournalLocation:
+        return JournalLocation(
             kind=JournalKind.NATS,
             servers=(self.url,),
             name=name,
@@ -96,9 +96,9 @@ class NatsCluster:
     def __exit__(self, *_: object) -> None:
         self.kill()
 
-    def place(self, name: str) -> JournalPlace:
+    def location(self, name: str) -> JournalLocation:
         urls = tuple(server.url for server in self.servers)
-        return JournalPlace(kind=JournalKind.NATS, servers=urls, name=name, replicas=3, shown=f"{urls[0]}/{name}")
+        return JournalLocation(kind=JournalKind.NATS, servers=urls, name=name, replicas=3, shown=f"{urls[0]}/{name}")
 
     def kill(self) -> None:
         for server in self.servers:
@@ -162,8 +162,8 @@ class PostgresServer(Service):
     def url(self) -> str:
         return f"postgresql://weft@{self.address}:{self.port}/postgres"
 
-    def place(self, name: str) -> JournalPlace:
-        return JournalPlace(
+    def location(self, name: str) -> JournalLocation:
+        return JournalLocation(
             kind=JournalKind.POSTGRES, servers=(self.url,), name=name, shown=f"postgres://127.0.0.1:{self.port}/{name}"
         )
 

@@ -38,20 +38,20 @@ def joined(master: str, segment_bytes: int) -> MooncakeDistributedStore:
 
 
 def calls(store: MooncakeDistributedStore, operation: Operation, memory: np.ndarray) -> Callable[[int], None]:
-    places = [memory.ctypes.data + offset for offset in operation.offsets(0)]
-    sizes, new = [operation.size_bytes] * len(places), itertools.count()
-    keys = [f"{operation.name} {place}" for place in places]
+    locations = [memory.ctypes.data + offset for offset in operation.offsets(0)]
+    sizes, new = [operation.size_bytes] * len(locations), itertools.count()
+    keys = [f"{operation.name} {location}" for location in locations]
     memory[:] = FILLED
     # Thousands of keys in one call fail over TCP.
     for first in range(0, len(keys), 64):
-        assert not any(store.batch_put_from(*(some[first : first + 64] for some in (keys, places, sizes))))
+        assert not any(store.batch_put_from(*(some[first : first + 64] for some in (keys, locations, sizes))))
     memory[:] = 1
 
     def read(_: int) -> None:
-        assert store.batch_get_into(keys, places, sizes) == sizes
+        assert store.batch_get_into(keys, locations, sizes) == sizes
 
     def write(_: int) -> None:
-        assert not any(store.batch_put_from([f"new {next(new)}" for _ in places], places, sizes))
+        assert not any(store.batch_put_from([f"new {next(new)}" for _ in locations], locations, sizes))
 
     def find(_: int) -> None:
         assert store.batch_is_exist(keys)[0] == 1

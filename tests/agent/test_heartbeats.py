@@ -37,7 +37,7 @@ async def test_heartbeat_reports_peers_with_most_traffic(monkeypatch: pytest.Mon
     async with local_cluster() as local:
         await local.start("a")
         (member,) = await wait_for_value(members(local), lambda seen: bool(seen[0].peers))
-        assert [peer.node_id for peer in member.peers] == [f"n{99 - place}" for place in range(PEERS_REPORTED_MAX)]
+        assert [peer.node_id for peer in member.peers] == [f"n{99 - index}" for index in range(PEERS_REPORTED_MAX)]
 
 
 async def test_heartbeat_reports_load_and_latency(local: LocalCluster) -> None:

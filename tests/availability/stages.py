@@ -420,9 +420,9 @@ class CelestiaStage:
 
     async def damage(self, commitment: Commitment) -> None:
         """Make the node return other bytes, and change the archive's file."""
-        place = await self.layer._archive.place_of(commitment)
-        assert place is not None
-        self.change_blob(place.height, place.mark)
+        location = await self.layer._archive.location_of(commitment)
+        assert location is not None
+        self.change_blob(location.height, location.mark)
         self.archive_file("archive", commitment).write_bytes(b"something else")
 
     def change_blob(self, height: int, mark: bytes) -> None:

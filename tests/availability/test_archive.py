@@ -1,4 +1,4 @@
-"""The archive of a Celestia layer: blobs are stored whole or not at all, and their places on the chain are indexed."""
+"""The archive of a Celestia layer: blobs are stored whole or not at all, and their locations are indexed."""
 
 import asyncio
 import os
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from weft.ledger.availability.archive import INDEX_NAME, Archive, Place
+from weft.ledger.availability.archive import INDEX_NAME, Archive, Location
 from weft.ledger.availability.layer import commit_to
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
 from weft.runtime.closing import closing
@@ -37,11 +37,11 @@ def file_of(directory: Path) -> Path:
 def test_blob_survives_reopening(tmp_path: Path) -> None:
     async def keep(archive: Archive) -> None:
         await archive.keep([(COMMITMENT, BLOB)])
-        await archive.note([Place(7, 0, COMMITMENT, b"mark")])
+        await archive.note([Location(7, 0, COMMITMENT, b"mark")])
 
     async def read(archive: Archive) -> None:
         assert await archive.read(COMMITMENT) == BLOB
-        assert await archive.place_of(COMMITMENT) == Place(7, 0, COMMITMENT, b"mark")
+        assert await archive.location_of(COMMITMENT) == Location(7, 0, COMMITMENT, b"mark")
 
     run(tmp_path, keep)
     run(tmp_path, read)
@@ -96,16 +96,16 @@ def test_blob_is_synced_before_and_after_rename(tmp_path: Path, monkeypatch: pyt
     assert sorted(done[2:]) == sorted([f"sync {COMMITMENT[:2]}", "sync blobs"])
 
 
-async def test_places_are_listed_in_order(archive: Archive) -> None:
-    places = [
-        Place(height, ordinal, commit_to(b"%d %d" % (height, ordinal)), b"%d %d" % (height, ordinal))
+async def test_locations_are_listed_in_order(archive: Archive) -> None:
+    locations = [
+        Location(height, ordinal, commit_to(b"%d %d" % (height, ordinal)), b"%d %d" % (height, ordinal))
         for height in (1, 2, 4)
         for ordinal in (0, 1)
     ]
-    await archive.note(places[::-1])
-    assert await archive.places(0, 0, 10, 10) == places
-    assert await archive.places(1, 1, 4, 10) == places[1:4]
-    assert await archive.places(2, 0, 10, 2) == places[2:4]
+    await archive.note(locations[::-1])
+    assert await archive.locations(0, 0, 10, 10) == locations
+    assert await archive.locations(1, 1, 4, 10) == locations[1:4]
+    assert await archive.locations(2, 0, 10, 2) == locations[2:4]
 
 
 def test_sent_blobs_are_remembered_until_settled(tmp_path: Path) -> None:
@@ -115,7 +115,7 @@ def test_sent_blobs_are_remembered_until_settled(tmp_path: Path) -> None:
 
     async def later(archive: Archive) -> None:
         assert await archive.sent([b"one", b"two", b"four"]) == {b"one": 5, b"two": 5}
-        await archive.note([Place(6, 0, COMMITMENT, b"one")])
+        await archive.note([Location(6, 0, COMMITMENT, b"one")])
         await archive.forget_sent([b"two"])
         assert await archive.sent([b"one", b"two", b"three"]) == {b"three": 5}
 

@@ -143,13 +143,15 @@ def record(blob: bytes, height: int) -> bytes:
 
 
 @pytest.mark.parametrize("height", [1, 2, 3, 50, 2**60])
-@pytest.mark.parametrize("place", [0, 4, 5, 8, 20, 50])
+@pytest.mark.parametrize("position", [0, 4, 5, 8, 20, 50])
 @pytest.mark.parametrize("rest", [b"", b"and more"])
-def test_record_inside_damaged_blob_hides_no_later_blob(tmp_path: Path, height: int, place: int, rest: bytes) -> None:
+def test_record_inside_damaged_blob_hides_no_later_blob(
+    tmp_path: Path, height: int, position: int, rest: bytes
+) -> None:
     inside = b"before " + record(b"inside", height) + rest
     others = [b"blob %d" % number for number in range(9)]
     path = filled(tmp_path, b"first", inside, *others)
-    flip(path, START_BYTES + HEAD_BYTES + 5 + place)
+    flip(path, START_BYTES + HEAD_BYTES + 5 + position)
     found = blobs_of(tmp_path)
     assert [blob for blob in found if blob != b"inside"] == [b"first", *others]
     filled(tmp_path, b"after")
@@ -177,10 +179,10 @@ def test_two_damaged_headers_lose_two_blobs(tmp_path: Path) -> None:
     assert blobs_of(tmp_path) == [blob for number, blob in enumerate(blobs) if number not in (2, 6)]
 
 
-@pytest.mark.parametrize("place", range(HEAD_BYTES))
-def test_damaged_header_loses_only_its_blob(tmp_path: Path, place: int) -> None:
+@pytest.mark.parametrize("position", range(HEAD_BYTES))
+def test_damaged_header_loses_only_its_blob(tmp_path: Path, position: int) -> None:
     path = filled(tmp_path, b"first", b"second", b"third")
-    flip(path, START_BYTES + HEAD_BYTES + 5 + place)
+    flip(path, START_BYTES + HEAD_BYTES + 5 + position)
     log = BlobLog(tmp_path)
     assert log.damaged_spans == [(START_BYTES + HEAD_BYTES + 5, START_BYTES + 2 * HEAD_BYTES + 11)]
     with pytest.raises(BlobMissing):

@@ -251,9 +251,9 @@ def test_reposted_blob_is_same_blob(tmp_path: Path) -> None:
 def test_archive_replaces_wrong_bytes_of_node(tmp_path: Path) -> None:
     async def scenario(stage: CelestiaStage) -> None:
         receipt = await stage.layer.put(BLOB)
-        place = await stage.layer._archive.place_of(receipt.commitment)
-        assert place is not None
-        stage.change_blob(place.height, place.mark)
+        location = await stage.layer._archive.location_of(receipt.commitment)
+        assert location is not None
+        stage.change_blob(location.height, location.mark)
         assert await stage.layer.get(receipt.commitment) == BLOB
         assert (await scan_all(stage.layer))[0] == [BLOB]
         stage.archive_file("archive", receipt.commitment).unlink()

@@ -87,7 +87,7 @@ def test_rebuild_ignores_order_and_foreign_blobs(seed: int) -> None:
 
 def test_layers_complement_each_other() -> None:
     ours = [envelope(sealed) for sealed in LOG]
-    target, _ = rebuild([blob for place, blob in enumerate(ours) if place % 3], ours[::3])
+    target, _ = rebuild([blob for index, blob in enumerate(ours) if index % 3], ours[::3])
     assert state_digest(target.state) == state_digest(CORE.state)
 
 

@@ -116,8 +116,8 @@ def test_merged_listing_waits_for_shorter_lists() -> None:
     merged = merge([stretch(0, [1, 4], is_end=False), stretch(1, [1, 2, 4, 6, 9], is_end=True)], {}, 100)
     # The first list may continue with 5, so 6 must wait.
     assert [line.height for line in merged.lines] == [1, 2, 4]
-    assert (merged.is_end, merged.places) == (False, {f"{0:016x}": 4, f"{1:016x}": 4})
-    merged = merge([stretch(0, [5], is_end=True), stretch(1, [6, 9], is_end=True)], merged.places, 100)
+    assert (merged.is_end, merged.positions) == (False, {f"{0:016x}": 4, f"{1:016x}": 4})
+    merged = merge([stretch(0, [5], is_end=True), stretch(1, [6, 9], is_end=True)], merged.positions, 100)
     assert ([line.height for line in merged.lines], merged.is_end) == ([5, 6, 9], True)
 
 

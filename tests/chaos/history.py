@@ -61,22 +61,22 @@ class History:
         """Write the requests to a file, one per line."""
         path.write_text("".join(json.dumps(msgspec.to_builtins(asked)) + "\n" for asked in self.asked))
 
-    def compare(self, batches: Mapping[Position, bytes], place: str) -> tuple[list[str], str]:
+    def compare(self, batches: Mapping[Position, bytes], location: str) -> tuple[list[str], str]:
         """Return the differences between the requests and a complete log, and the digest of the resulting state."""
         state, positions = State(), Counter[str]()
         wrong: list[str] = []
         for position in sorted(batches):
             sealed = unseal(batches[position], position)
             if position != state.marks.position + 1:
-                return [f"{place} has nothing at position {state.marks.position + 1}"], ""
+                return [f"{location} has nothing at position {state.marks.position + 1}"], ""
             state.merge(follow(state, sealed))
             positions.update({entry.cause.partition("~")[0] for entry in sealed.batch.entries})
         for asked in self.asked:
             count = positions[asked.request_id]
             if count > 1:
-                wrong.append(f"{asked.request_id} was applied {count} times, by {place}")
+                wrong.append(f"{asked.request_id} was applied {count} times, by {location}")
             if asked.acknowledged and (count == 0 or state.nodes.get(NodeId(asked.name)) is None):
-                wrong.append(f"{asked.request_id} was acknowledged and is not in {place}")
+                wrong.append(f"{asked.request_id} was acknowledged and is not in {location}")
         return wrong, state_digest(state).hex()
 
 

@@ -156,10 +156,10 @@ async def _judge(variables: dict[str, str], directory: Path, history: History) -
     return wrong
 
 
-def _same(history: History, batches: dict[Position, bytes], place: str, digest: str) -> list[str]:
-    wrong, found = history.compare(batches, place)
+def _same(history: History, batches: dict[Position, bytes], location: str, digest: str) -> list[str]:
+    wrong, found = history.compare(batches, location)
     if found != digest and not wrong:
-        wrong.append(f"{place} leads to another state than the journal")
+        wrong.append(f"{location} leads to another state than the journal")
     return wrong
 
 

@@ -141,12 +141,12 @@ def test_ipc_methods_need_no_registration_number(pair: Pair) -> None:
     assert pair.succeeds(pair.owner, received)
 
 
-@pytest.mark.parametrize("place", [(0, 10), (-8, 10), (8, 0), (8, -1)])
-def test_invalid_memory_is_not_transferred(pair: Pair, place: tuple[int, int]) -> None:
+@pytest.mark.parametrize("span", [(0, 10), (-8, 10), (8, 0), (8, -1)])
+def test_invalid_memory_is_not_transferred(pair: Pair, span: tuple[int, int]) -> None:
     info = item_of(pair, Buffer(bytes(64)))
-    assert not pair.other.read_ipc(pair.to_owner, *place, info)
-    assert pair.other.write_ipc_async(pair.to_owner, *place, info) == (False, 0)
-    assert not pair.other.send_ipc(pair.to_owner, *place)
+    assert not pair.other.read_ipc(pair.to_owner, *span, info)
+    assert pair.other.write_ipc_async(pair.to_owner, *span, info) == (False, 0)
+    assert not pair.other.send_ipc(pair.to_owner, *span)
 
 
 def test_widened_item_is_refused_by_ipc_methods(pair: Pair) -> None:

@@ -27,7 +27,7 @@ from weft.model.errors import (
     PositionTaken,
 )
 from weft.model.ids import Position
-from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.journal_address import JournalKind, JournalLocation
 from weft.runtime.closing import closing
 
 Opener = Callable[[], Awaitable[Journal]]
@@ -65,9 +65,9 @@ def opener_of(request: pytest.FixtureRequest, kind: str, directory: Path) -> Ope
     if kind == "sqlite":
         return coroutine(lambda: SqliteJournal(directory))
     if kind == "disk":
-        return lambda: open_journal(JournalPlace(kind=JournalKind.SQLITE), directory)
-    place = request.getfixturevalue(f"{kind}_server").place(f"suite{next(_names)}")
-    return lambda: open_journal(place, directory)
+        return lambda: open_journal(JournalLocation(kind=JournalKind.SQLITE), directory)
+    location = request.getfixturevalue(f"{kind}_server").location(f"suite{next(_names)}")
+    return lambda: open_journal(location, directory)
 
 
 def coroutine(make: Callable[[], Journal]) -> Opener:

@@ -36,7 +36,7 @@ class Committees:
                 self.network,
                 self.notes.append,
                 seed=str(seed),
-                place=name,
+                hostname=name,
                 server=self.server,
                 peers=[other for other in names if other != name],
             )
@@ -62,9 +62,9 @@ class Committees:
     def until(self, holds: Callable[[], bool], limit_s: float = 60.0) -> None:
         assert self.loop.run_until(holds, limit_s), self.notes[-20:]
 
-    def run(self, work: Coroutine[Any, Any, Any], place: str | None = None) -> Any:
+    def run(self, work: Coroutine[Any, Any, Any], hostname: str | None = None) -> Any:
         """Run a coroutine in a coordinator's process, the writer's by default."""
-        process = self.hosts[place or self.writer()].process
+        process = self.hosts[hostname or self.writer()].process
         assert process is not None
         task = process.spawn(work)
         self.until(task.done)

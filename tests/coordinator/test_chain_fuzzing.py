@@ -51,7 +51,7 @@ def commit_as_writer(cluster, program, commands):
 
 def check_members(cluster, program):
     for path in READS:
-        response = cluster.do(program, cluster.network.send(program, cluster.host.place, get(path), 30))
+        response = cluster.do(program, cluster.network.send(program, cluster.host.hostname, get(path), 30))
         assert response.status != 500, (path, cluster.host.errors)
     assert cluster.loop.run_until(lambda: len({host.state.marks for host in cluster.hosts}) == 1, 30)
     state = cluster.host.state

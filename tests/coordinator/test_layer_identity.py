@@ -28,7 +28,7 @@ from weft.model.availability import AvailabilityPolicy, ReconcilePolicy, Role, T
 from weft.model.celestia_namespace import Namespace
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
-from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.journal_address import JournalKind, JournalLocation
 from weft.runtime.closing import closing
 from weft.runtime.telemetry import Log
 from weft.testing.celestia import mint_token
@@ -150,9 +150,9 @@ async def test_rebuild_from_new_store_detects_missing_acknowledged_writes(stage:
     await journal.close()
     await layers[P].put(wrap(KEY, first.batch.cluster_id, Kind.BATCH, first.batch.position, first.body))
     snapshots = SnapshotFolder(disk / "snapshots", KEY)
-    place = JournalPlace(kind=JournalKind.SQLITE)
+    location = JournalLocation(kind=JournalKind.SQLITE)
     with pytest.raises(JournalFailed, match="acknowledged"):
-        await restore_from_layers([layers[P]], place, disk, snapshots, KEY, lambda _: None)
+        await restore_from_layers([layers[P]], location, disk, snapshots, KEY, lambda _: None)
     await layers[P].close()
 
 

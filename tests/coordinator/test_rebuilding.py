@@ -21,7 +21,7 @@ from weft.ledger.journal.snapshot_store import SnapshotFolder, seal_snapshot
 from weft.model.availability import Role
 from weft.model.errors import JournalDamaged
 from weft.model.ids import Position
-from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.journal_address import JournalKind, JournalLocation
 from weft.model.signing_keys import Domain, SigningKey
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
@@ -147,8 +147,8 @@ async def test_restart_from_snapshot_matches_full_replay(tmp_path: Path) -> None
 async def test_repeated_request_gets_first_answer_after_rebuild(tmp_path: Path) -> None:
     async with on_disk(tmp_path) as client:
         await populate(client)
-    place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
-    await restore_from_journal(place, tmp_path, snapshots, KEYRING, lambda _: None)
+    location, snapshots = JournalLocation(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
+    await restore_from_journal(location, tmp_path, snapshots, KEYRING, lambda _: None)
     async with on_disk(tmp_path) as client:
         assert "snapshot loaded" in client.log.getvalue()
         repeat = await client.ok("POST", "/nodes", node_body(3), weft_request_id="r3")

@@ -28,7 +28,7 @@ from weft.model.batch import SealedBatch
 from weft.model.commands import OpenTerm
 from weft.model.errors import JournalFailed, SnapshotFailed
 from weft.model.ids import Position
-from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.journal_address import JournalKind, JournalLocation
 from weft.model.signing_keys import Domain, SigningKey
 from weft.runtime.closing import closing
 
@@ -58,9 +58,9 @@ async def restore(directory: Path, log: Sequence[SealedBatch], *, forced: bool =
     layer = MemoryLayer(FakeClock(), CountingRandom())
     for sealed in log:
         await layer.put(envelope(sealed))
-    place = JournalPlace(kind=JournalKind.SQLITE)
+    location = JournalLocation(kind=JournalKind.SQLITE)
     snapshots = SnapshotFolder(directory / "snapshots", KEY)
-    return await restore_from_layers([layer], place, directory, snapshots, KEY, lambda _: None, forced=forced)
+    return await restore_from_layers([layer], location, directory, snapshots, KEY, lambda _: None, forced=forced)
 
 
 async def tail(directory: Path) -> Position:
@@ -89,8 +89,8 @@ async def test_rebuild_reports_ignored_snapshot_of_abandoned_log(tmp_path: Path)
     layer = MemoryLayer(FakeClock(), CountingRandom())
     for blob in [*map(envelope, continued.log), *seal_snapshot(describe(abandoned.state), KEY)]:
         await layer.put(blob)
-    place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
-    restored = await restore_from_layers([layer], place, tmp_path, snapshots, KEY, lambda _: None)
+    location, snapshots = JournalLocation(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
+    restored = await restore_from_layers([layer], location, tmp_path, snapshots, KEY, lambda _: None)
     assert restored.state_digest == state_digest(continued.state)
     assert await tail(tmp_path) == len(continued.log)
     (doubt,) = restored.doubts
@@ -132,8 +132,8 @@ async def prepare_trimmed_disk(directory: Path) -> None:
 
 async def replay(directory: Path) -> Restored:
     """Rebuild from the journal and the snapshots on this disk."""
-    place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(directory / "snapshots", KEY)
-    return await restore_from_journal(place, directory, snapshots, KEYRING, lambda _: None)
+    location, snapshots = JournalLocation(kind=JournalKind.SQLITE), SnapshotFolder(directory / "snapshots", KEY)
+    return await restore_from_journal(location, directory, snapshots, KEYRING, lambda _: None)
 
 
 def begin_another(directory: Path) -> Awaitable[object]:

@@ -18,7 +18,7 @@ from weft.coordinator.limits import Limits
 from weft.ledger.journal import Journal, SqliteJournal, open_shared_journal
 from weft.model.batch import seal
 from weft.model.ids import Position
-from weft.model.journal_address import JournalPlace
+from weft.model.journal_address import JournalLocation
 from weft.runtime.closing import closing
 
 REFUSED = "writes fail because the journal does not accept them"
@@ -46,9 +46,9 @@ async def trouble_of(client: ApiClient) -> str | None:
 
 
 async def check_outage(
-    place: JournalPlace, refuse: Callable[[], Awaitable[Any]], allow: Callable[[], Awaitable[Any]]
+    location: JournalLocation, refuse: Callable[[], Awaitable[Any]], allow: Callable[[], Awaitable[Any]]
 ) -> None:
-    journal = await open_shared_journal(place)
+    journal = await open_shared_journal(location)
     async with idle_writer(journal, shared=journal) as client:
         log = await journal.read(Position(0), 100)
         await refuse()
@@ -61,7 +61,7 @@ async def check_outage(
 
 async def test_postgres_table_that_refuses_rows(postgres_server: PostgresServer) -> None:
     await check_outage(
-        postgres_server.place("probed"),
+        postgres_server.location("probed"),
         lambda: execute(postgres_server, "ALTER TABLE probed.batches ADD CONSTRAINT closed CHECK (false) NOT VALID"),
         lambda: execute(postgres_server, "ALTER TABLE probed.batches DROP CONSTRAINT closed"),
     )
@@ -76,12 +76,14 @@ async def test_full_nats_stream(nats_server: NatsServer, limit: str, used: str) 
             value = getattr(stream.state, used) if is_full else -1
             await administrator.jetstream().update_stream(replace(stream.config, **{limit: value}))
 
-        await check_outage(nats_server.place(used), lambda: set_limit(is_full=True), lambda: set_limit(is_full=False))
+        await check_outage(
+            nats_server.location(used), lambda: set_limit(is_full=True), lambda: set_limit(is_full=False)
+        )
 
 
 async def test_nats_cluster_without_a_majority(tmp_path: Path) -> None:
     with NatsCluster(tmp_path) as cluster:
-        journal = await open_shared_journal(cluster.place("majority"))
+        journal = await open_shared_journal(cluster.location("majority"))
         async with idle_writer(journal, shared=journal) as client, asyncio.timeout(60):
             for server in cluster.servers[1:]:
                 server.kill()
@@ -91,7 +93,7 @@ async def test_nats_cluster_without_a_majority(tmp_path: Path) -> None:
 
 
 async def test_log_that_was_rolled_back_under_its_writer(postgres_server: PostgresServer) -> None:
-    journal = await open_shared_journal(postgres_server.place("rolled"))
+    journal = await open_shared_journal(postgres_server.location("rolled"))
     async with idle_writer(journal, shared=journal) as client:
         await execute(
             postgres_server,

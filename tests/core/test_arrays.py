@@ -38,12 +38,12 @@ def move(core: CoreHarness) -> list[commands.Command]:
     region = existing_region(core.state, "x")
     source = region.layout.lenders()[0].node_id
     [target] = [node for node in core.state.nodes.values() if node.node_id != source]
-    place = {"region_id": region.region_id, "index": 0}
+    extent_key = {"region_id": region.region_id, "index": 0}
     return [
-        commands.PlanExtentCopy(**place, replica=Replica(node_id=target.node_id, incarnation=target.incarnation)),
-        commands.BeginExtentCopy(**place, node_id=target.node_id),
-        commands.FinishExtentCopy(**place, node_id=target.node_id),
-        commands.DropReplica(**place, node_id=source, reason="moved"),
+        commands.PlanExtentCopy(**extent_key, replica=Replica(node_id=target.node_id, incarnation=target.incarnation)),
+        commands.BeginExtentCopy(**extent_key, node_id=target.node_id),
+        commands.FinishExtentCopy(**extent_key, node_id=target.node_id),
+        commands.DropReplica(**extent_key, node_id=source, reason="moved"),
     ]
 
 
@@ -108,12 +108,12 @@ def test_copy_is_given_up_with_a_replica_that_may_be_its_source(is_removed: bool
     region = existing_region(core.state, "x")
     source, kept = (replica.node_id for replica in region.layout.lenders())
     [target] = [node for node in core.state.nodes.values() if node.node_id not in (source, kept)]
-    place = {"region_id": region.region_id, "index": 0}
+    extent_key = {"region_id": region.region_id, "index": 0}
     core.execute(commands.ConfirmRegion(region_id=region.region_id))
     replica = Replica(node_id=target.node_id, incarnation=target.incarnation)
-    core.execute(commands.PlanExtentCopy(**place, replica=replica))
-    core.execute(commands.BeginExtentCopy(**place, node_id=target.node_id))
-    dropped = commands.DropReplica(**place, node_id=source, reason="it does not answer")
+    core.execute(commands.PlanExtentCopy(**extent_key, replica=replica))
+    core.execute(commands.BeginExtentCopy(**extent_key, node_id=target.node_id))
+    dropped = commands.DropReplica(**extent_key, node_id=source, reason="it does not answer")
     core.execute(commands.RemoveNode(node_id=source) if is_removed else dropped)
     assert [one.node_id for one in existing_region(core.state, "x").holders()] == [kept]
     assert core.state.nodes.get(target.node_id).reserved_bytes == 0

@@ -53,12 +53,12 @@ def test_each_stripe_has_one_place_within_lent_memory(lent: list[int], data: st.
         return
     stripes = data.draw(st.integers(1, sum(lent)))
     layout = plan_layout(chosen, stripes, Generation(1))
-    places: Counter[tuple[int, int]] = Counter()
+    positions: Counter[tuple[int, int]] = Counter()
     for stripe in range(stripes):
         extent, offset = locate(layout, stripe * STRIPE_BYTES)
         assert offset + STRIPE_BYTES <= extent.size_bytes
-        places[extent.index, offset] += 1
-    assert set(places.values()) == {1}
+        positions[extent.index, offset] += 1
+    assert set(positions.values()) == {1}
     given_by: Counter[NodeId] = Counter()
     for extent in layout.extents():
         given_by[extent.primary.node_id] += extent.stripes

@@ -112,15 +112,15 @@ def test_unusable_memory_is_refused(pair: Pair) -> None:
 
 
 def test_scalars_and_structures_are_transferred(pair: Pair) -> None:
-    class Place(ctypes.Structure):
+    class Point(ctypes.Structure):
         _fields_: ClassVar = [("x", ctypes.c_int32), ("y", ctypes.c_int32)]
 
-    place, value = Place(3, 4), np.zeros((), np.int32)
-    with pair.owner.register(place) as memory:
+    point, value = Point(3, 4), np.zeros((), np.int32)
+    with pair.owner.register(point) as memory:
         assert pair.to_owner.read_now(memory.advertise(), value) == 4
         assert value == 3
         pair.to_owner.write_now(memory.advertise(), ctypes.c_int32(9), offset=4)
-        assert place.y == 9
+        assert point.y == 9
 
 
 def test_array_of_python_objects_is_refused(pair: Pair) -> None:

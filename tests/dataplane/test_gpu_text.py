@@ -71,7 +71,7 @@ def test_kernel_matches_cpu_unpack(program: Path) -> None:
     random = np.random.default_rng(7)
     cases: list[Case] = []
     blocks = [random_block(random) for _ in range(150)]
-    most = [(int(random.integers(0, 60_000)), 499, int(place) * 501 + 3) for place in random.permutation(2048)]
+    most = [(int(random.integers(0, 60_000)), 499, int(index) * 501 + 3) for index in random.permutation(2048)]
     blocks.append((UnpackBlock.of(most, 1 << 16, 2048 * 501 + 3), random.integers(0, 256, 1 << 16, np.uint8).tobytes()))
     for block, bounce in blocks:
         tiles = max(1, -(-block.longest // TILE_BYTES))

@@ -95,27 +95,27 @@ def test_vector_transfers_of_gpu_memory(
     size = int(offsets[-1]) + 5
     content = content_of(size)
     shared, local = memory(driver, theirs, content), memory(driver, ours, b"\xee" * size)
-    order = [int(place) for place in random.permutation(len(lengths))]
+    order = [int(index) for index in random.permutation(len(lengths))]
 
     def parts(memory: Any) -> list[Any]:
         whole = memory if isinstance(memory, GpuArray) else memoryview(memory)
         cut = whole.part if isinstance(whole, GpuArray) else lambda start, length: whole[start : start + length]
-        return [cut(int(offsets[place]), lengths[place]) for place in order]
+        return [cut(int(offsets[index]), lengths[index]) for index in order]
 
     expected = bytearray(b"\xee" * size)
-    for place in order:
-        span = slice(int(offsets[place]), int(offsets[place]) + lengths[place])
+    for index in order:
+        span = slice(int(offsets[index]), int(offsets[index]) + lengths[index])
         expected[span] = content[span]
     with owner.register(shared) as registered:
         advert = registered.advertise()
-        items = [(advert, int(offsets[place]), part) for place, part in zip(order, parts(local), strict=True)]
+        items = [(advert, int(offsets[index]), part) for index, part in zip(order, parts(local), strict=True)]
         assert to_owner.readv_now(items) == sum(lengths)
         assert bytes(local) == expected
         shared_before = bytearray(b"\xaa" * size)
         to_owner.write_now(advert, shared_before)
         assert to_owner.writev(items).wait() == sum(lengths)
-        for place in order:
-            span = slice(int(offsets[place]), int(offsets[place]) + lengths[place])
+        for index in order:
+            span = slice(int(offsets[index]), int(offsets[index]) + lengths[index])
             shared_before[span] = content[span]
         assert bytes(shared) == shared_before
 
@@ -188,7 +188,7 @@ def test_several_gpus_are_used_from_threads(driver: Driver, connection: tuple[En
         to_owner.read_now(adverts[device], local)
         # One vector transfer with parts on both GPUs and on the host.
         halves = GpuArray(driver, 5_000, 0), GpuArray(driver, 5_000, 1), bytearray(5_000)
-        to_owner.readv_now([(adverts[device], 5_000 * place, half) for place, half in enumerate(halves)])
+        to_owner.readv_now([(adverts[device], 5_000 * index, half) for index, half in enumerate(halves)])
         content = content_of(100_000, device)
         if bytes(local) != content or b"".join(map(bytes, halves)) != content[:15_000]:
             wrong.append(number)

@@ -17,8 +17,8 @@ def engine(dtype: torch.dtype) -> tuple[torch.Tensor, HiCacheStorage]:
     buffers = KVBuffers(k=keys, v=values, k_data_ptrs=at_keys, v_data_ptrs=at_values, layout=KVBufferLayout.NHD)
     shape = {"page_size": PAGE, "head_num": HEADS, "head_dim": WIDTH, "v_head_dim": WIDTH}
     info = MHABufferInfo(buffers=buffers, dtype=dtype, device=torch.device("cpu"), **shape)
-    place = {"device": "cpu", "device_capacity_tokens": TOKENS, "start_layer": 0, "end_layer": LAYERS}
-    pool = MHATokenToKVPoolHost(info, 2.0, 0, PAGE, "page_first", pin_memory=False, **place)
+    options = {"device": "cpu", "device_capacity_tokens": TOKENS, "start_layer": 0, "end_layer": LAYERS}
+    pool = MHATokenToKVPoolHost(info, 2.0, 0, PAGE, "page_first", pin_memory=False, **options)
     ranks = {"tp_rank": 0, "tp_size": 1, "pp_rank": 0, "pp_size": 1, "attn_cp_rank": 0, "attn_cp_size": 1}
     kind = {"is_mla_model": False, "enable_storage_metrics": False, "is_page_first_layout": True, "model_name": "smol"}
     config = HiCacheStorageConfig(

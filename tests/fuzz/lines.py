@@ -38,7 +38,7 @@ def parsers() -> list[Parser]:
     held = ProcessLock.take(Path("held.lock"))
     return [
         _text("Celestia cursor", layer._parse, "7:1"),
-        _text("quorum cursor", lambda text: merged_listing.parse_places(text, "a"), f"{'a' * 16}=7,{'b' * 16}=1"),
+        _text("quorum cursor", lambda text: merged_listing.parse_positions(text, "a"), f"{'a' * 16}=7,{'b' * 16}=1"),
         _text("transports", single_copy._without_single_copy, "sm:aux,\\cma,tcp", "^xpmem"),
         _text("index page", _list_links, "http://a/b/c%20d\n./e/\n?C=N\n../"),
         Parser("Slurm job", read_slurm_job, [_JOB]),

@@ -75,8 +75,8 @@ def outcome_of(parser: Parser, content: bytes) -> str:
         return "refused" if len(str(error)) <= MESSAGE_LENGTH_MAX else "a refusal repeats its input"
     except (Exception, _TooSlow) as error:
         frames = traceback.extract_tb(error.__traceback__)
-        place = next((frame for frame in reversed(frames) if "/python/weft/" in frame.filename), frames[-1])
-        return f"{type(error).__name__} at {Path(place.filename).name}:{place.lineno}"
+        location = next((frame for frame in reversed(frames) if "/python/weft/" in frame.filename), frames[-1])
+        return f"{type(error).__name__} at {Path(location.filename).name}:{location.lineno}"
     return "accepted"
 
 

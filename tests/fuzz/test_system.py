@@ -19,7 +19,7 @@ def test_mount_point_may_have_any_character(name: str, tmp_path: Path, monkeypat
     table = f"1 0 0:50 / / rw - overlay overlay rw\n2 1 0:51 / /{name} rw - nfs server:/a rw\n"
     (mounted := tmp_path / "mountinfo").write_bytes(os.fsencode(table))
     monkeypatch.setattr(mount_table, "_MOUNTINFO", mounted)
-    assert mount_table.MountTable().place(f"/{name}/file").kind == "nfs"
+    assert mount_table.MountTable().locate(f"/{name}/file").kind == "nfs"
     assert not ends_with_container(Path(f"/{name}/data"), mounted=mounted)
     (group := tmp_path / "sys/fs/cgroup/memory" / name).mkdir(parents=True)
     (tmp_path / "proc/self").mkdir(parents=True)

@@ -30,9 +30,10 @@ def pinned(unpack: Launcher, size: int) -> tuple[Any, memoryview]:
 def test_gpu_kernel_matches_cpu_unpack(unpack: Launcher, length: int) -> None:
     random = np.random.default_rng(length)
     count, bounce_bytes = 400, 1 << 20
-    places = random.permutation(count)
+    positions = random.permutation(count)
     fragments = [
-        (int(random.integers(0, bounce_bytes - length)), length, 3 + int(place) * (length + 1)) for place in places
+        (int(random.integers(0, bounce_bytes - length)), length, 3 + int(position) * (length + 1))
+        for position in positions
     ]
     target_bytes = 3 + count * (length + 1)
     block = UnpackBlock.of(fragments, bounce_bytes, target_bytes)

@@ -123,8 +123,8 @@ def _absolute(names: list[str], module: list[str]) -> list[str]:
 def _module_file(root: Path, names: list[str], suffix: str, package_file: str) -> Path | None:
     """Return the file of the longest prefix of a dotted name that is a module."""
     for length in range(len(names), 0, -1):
-        place = root.joinpath(*names[:length])
-        for path in (place.with_suffix(suffix), place / package_file):
+        location = root.joinpath(*names[:length])
+        for path in (location.with_suffix(suffix), location / package_file):
             if path.is_file():
                 return path
     return None

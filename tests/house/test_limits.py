@@ -53,26 +53,26 @@ LIMITS = {
 _SIZES = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 
 
-def constant(place: str) -> float:
+def constant(location: str) -> float:
     """A constant's value. In Rust, it must be arithmetic on literals, or `Duration::from_secs` of that."""
-    file, _, name = place.partition(":")
+    file, _, name = location.partition(":")
     if not file.endswith(".rs"):
-        return resolve_name(place)
+        return resolve_name(location)
     [expression] = re.findall(
         rf"const {name}: [\w:]+ = (?:Duration::from_secs)?([\d_ <*+()]+);", (ROOT / file).read_text()
     )
     return eval(expression)
 
 
-def stated(limit: str, place: str) -> float:
+def stated(limit: str, location: str) -> float:
     """The first number of a cell, such as `64 KiB` or `5 s`, in the unit that the constant's name has."""
     number, unit = re.match(r"([\d,]+) ?(\w*)", limit).groups()
-    return int(number.replace(",", "")) * (1_000 if unit == "s" and "_MS" in place else _SIZES.get(unit, 1))
+    return int(number.replace(",", "")) * (1_000 if unit == "s" and "_MS" in location else _SIZES.get(unit, 1))
 
 
 def test_table_states_the_limits_of_the_code() -> None:
     rows = re.findall(r"^\| (.*)", (ROOT / "docs/reference/limits.md").read_text(), re.MULTILINE)[1:]
     assert len(rows) == len(LIMITS), "each row has one line in LIMITS"
-    for beginning, place in LIMITS.items():
+    for beginning, location in LIMITS.items():
         [row] = [row for row in rows if row.startswith(beginning)]
-        assert stated(row.split(" | ")[1], place) == constant(place), row
+        assert stated(row.split(" | ")[1], location) == constant(location), row

@@ -23,8 +23,8 @@ def unprepared(text: str) -> list[int]:
     lines = []
     for call in (node for function in functions for node in ast.walk(function) if isinstance(node, ast.Call)):
         name = ast.unparse(call.func)
-        places = {"convert": call.args[1:2], "decode_json": call.args[1:2], "Decoder": call.args[:1]}
-        positional = places.get(name.rpartition(".")[2], [])
+        positions = {"convert": call.args[1:2], "decode_json": call.args[1:2], "Decoder": call.args[:1]}
+        positional = positions.get(name.rpartition(".")[2], [])
         kinds = [*positional, *(one.value for one in call.keywords if one.arg == "type")]
         if name.startswith(("msgspec.", "decode_json")) and any(
             not ast.unparse(kind).startswith("prepared(") for kind in kinds

@@ -1,4 +1,4 @@
-"""Runs a command in library mode, with a script instead of the pager and with fake places: SCENARIO COMMAND..."""
+"""Runs a command in library mode, with a script instead of the pager and with fake regions: SCENARIO COMMAND..."""
 
 import json
 import os
@@ -16,8 +16,8 @@ from weft.jobs.supervision.supervisor import Supervisor
 MIB = 1 << 20
 
 
-def fake_place(_cluster: object, _name: str, size_bytes: int, number: int, say: Callable, **_: object) -> Mock:
-    say("place", {"number": number})
+def fake_region(_cluster: object, _name: str, size_bytes: int, number: int, say: Callable, **_: object) -> Mock:
+    say("region", {"number": number})
     return Mock(size_bytes=size_bytes, end=lambda: os.write(1, b"freed %d\n" % number))
 
 
@@ -36,12 +36,12 @@ def serve_job(_listener: int, descriptor: int, *_: object) -> None:
     match sys.argv[1]:
         case "failure":
             raise OSError("no descriptors")
-        case "places":
+        case "regions":
             for _attempt in range(3):
-                ask("place", size_bytes=32 * MIB)
-            send("release_place", number=1)
-            ask("place", size_bytes=32 * MIB)
-            send("place_state", number=1)
+                ask("region", size_bytes=32 * MIB)
+            send("release_region", number=1)
+            ask("region", size_bytes=32 * MIB)
+            send("region_state", number=1)
         case "paging":
             ask("use", is_paging=True, unpaged_bytes=48 * MIB, away_bytes=MIB)
             send("exceeded", cause="no_remote", detail="all {are} full")
@@ -49,7 +49,7 @@ def serve_job(_listener: int, descriptor: int, *_: object) -> None:
             ask("use")
         case "killed":
             send("use", is_paging=True)
-            ask("place", size_bytes=32 * MIB)
+            ask("region", size_bytes=32 * MIB)
             os.kill(os.getpid(), signal.SIGKILL)
     os.kill(os.getpid(), signal.SIGTERM)
     while control.recv(MIB):
@@ -63,7 +63,7 @@ if __name__ == "__main__":
     sizes = Sizes(local_bytes=64 * MIB, remote_bytes=64 * MIB, replicas=1)
     with (
         patch("weft.jobs.supervision.pager_channel.serve_job", serve_job),
-        patch("weft.jobs.supervision.places.RemotePlace", fake_place),
+        patch("weft.jobs.supervision.temporary_regions.RemoteRegion", fake_region),
         Supervisor(Mock(outage_timeout_s=0.0), "run/test", sys.argv[2:], sizes, is_verbose=True) as supervisor,
     ):
         status = program.run(sys.argv[2:], lambda: None, supervisor.start).status

@@ -14,10 +14,10 @@ def play(scenario: str, *command: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(words, check=False, capture_output=True, text=True, timeout=30)
 
 
-def test_released_place_frees_remote_memory_but_not_its_number() -> None:
-    _, _, refusal, *rest = play("places").stdout.splitlines()
+def test_released_region_frees_remote_memory_but_not_its_number() -> None:
+    _, _, refusal, *rest = play("regions").stdout.splitlines()
     assert "(--remote)" in refusal
-    assert rest == ["freed 1", '{"place":{"number":2}}', "freed 0", "freed 2"]
+    assert rest == ["freed 1", '{"region":{"number":2}}', "freed 0", "freed 2"]
 
 
 def test_paged_job_gets_its_budget_warnings_and_one_summary() -> None:

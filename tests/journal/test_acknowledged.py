@@ -18,9 +18,9 @@ from weft.ledger.journal.postgres import PostgresJournal
 from weft.model.batch import SealedBatch, unseal
 from weft.model.errors import JournalDamaged, LaterVersion, Misconfigured
 from weft.model.ids import Position
-from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.journal_address import JournalKind, JournalLocation
 
-PLACE = JournalPlace(kind=JournalKind.POSTGRES, name="weft", shown="postgres://a/weft")
+LOCATION = JournalLocation(kind=JournalKind.POSTGRES, name="weft", shown="postgres://a/weft")
 
 
 async def journal_with(log: list[SealedBatch]) -> MemoryJournal:
@@ -31,7 +31,7 @@ async def journal_with(log: list[SealedBatch]) -> MemoryJournal:
 
 def check(directory: Path, log: list[SealedBatch]) -> None:
     async def scenario() -> None:
-        await AcknowledgedTail(directory, PLACE).check(await journal_with(log))
+        await AcknowledgedTail(directory, LOCATION).check(await journal_with(log))
 
     asyncio.run(scenario())
 
@@ -44,7 +44,7 @@ def check(directory: Path, log: list[SealedBatch]) -> None:
     ],
 )
 def test_journal_without_acknowledged_batches_is_refused(tmp_path: Path, held: list[SealedBatch], why: str) -> None:
-    log, tail = core_with_nodes("1", "2").log, AcknowledgedTail(tmp_path, PLACE)
+    log, tail = core_with_nodes("1", "2").log, AcknowledgedTail(tmp_path, LOCATION)
     check(tmp_path, log[:1])
     for sealed in log:
         tail.record(sealed.batch.position, sealed.digest)
@@ -53,7 +53,7 @@ def test_journal_without_acknowledged_batches_is_refused(tmp_path: Path, held: l
     with pytest.raises(JournalDamaged, match=why):
         check(tmp_path, held)
     # A start that ended while it replayed the log has not forgotten the end.
-    again = AcknowledgedTail(tmp_path, PLACE)
+    again = AcknowledgedTail(tmp_path, LOCATION)
     asyncio.run(again.check(asyncio.run(journal_with(log))))
     again.record(log[0].batch.position, log[0].digest)
     again.close()
@@ -83,12 +83,12 @@ def test_pooler_must_keep_sessions(postgres_server: PostgresServer, mode: str) -
         "unix_socket_dir =\n"
     )
     pooler = subprocess.Popen([program, "-q", str(settings)], stderr=subprocess.DEVNULL, **postgres_server.user)
-    place = msgspec.structs.replace(
-        postgres_server.place(f"pooled_{mode}"), servers=(f"postgresql://weft@127.0.0.1:{port}/postgres",)
+    location = msgspec.structs.replace(
+        postgres_server.location(f"pooled_{mode}"), servers=(f"postgresql://weft@127.0.0.1:{port}/postgres",)
     )
 
     async def scenario() -> None:
-        journal = await PostgresJournal.open(place)
+        journal = await PostgresJournal.open(location)
         try:
             await journal.append(core_with_nodes().log[0], Position(0))
         finally:

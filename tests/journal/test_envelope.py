@@ -28,10 +28,10 @@ def test_wrapping_is_deterministic() -> None:
     assert wrap(OURS, CLUSTER, Kind.BATCH, 7, b"payload") == SEALED
 
 
-@pytest.mark.parametrize("place", range(len(SEALED)))
-def test_any_changed_byte_is_rejected(place: int) -> None:
+@pytest.mark.parametrize("position", range(len(SEALED)))
+def test_any_changed_byte_is_rejected(position: int) -> None:
     changed = bytearray(SEALED)
-    changed[place] ^= 1
+    changed[position] ^= 1
     with pytest.raises(BlobForeign):
         unwrap(bytes(changed), [OURS.public], CLUSTER)
 

@@ -38,7 +38,7 @@ async def end_wait(server: PostgresServer, function: str) -> None:
 @pytest.fixture
 async def waiting() -> AsyncIterator[tuple[PostgresServer, PostgresJournal]]:
     with PostgresServer() as server:
-        async with closing(await PostgresJournal.open(server.place("replicated"))) as journal:
+        async with closing(await PostgresJournal.open(server.location("replicated"))) as journal:
             await append_all(journal, last=2)
             await require_standby(server, "absent")
             yield server, journal

@@ -21,7 +21,7 @@ from weft.ledger.journal.nats import NatsJournal
 from weft.ledger.journal.nats_streams import StreamNames, wanted_streams
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
-from weft.model.journal_address import JournalKind, JournalPlace, parse_journal
+from weft.model.journal_address import JournalKind, JournalLocation, parse_journal
 from weft.runtime.closing import closing
 
 CORE = CoreHarness.with_cluster()
@@ -34,9 +34,9 @@ ANOTHER = ELSEWHERE.log[2]
 """What another writer might append after the first two of them."""
 
 
-def use(place: Any, scenario: Callable[[NatsJournal], Awaitable[None]]) -> None:
+def use(location: Any, scenario: Callable[[NatsJournal], Awaitable[None]]) -> None:
     async def main() -> None:
-        async with closing(await NatsJournal.open(place)) as journal:
+        async with closing(await NatsJournal.open(location)) as journal:
             await scenario(journal)
 
     asyncio.run(main())
@@ -60,7 +60,7 @@ async def append_patiently(journal: NatsJournal, index: int) -> None:
 
 
 async def test_killed_leader_loses_no_batch(nats_cluster: NatsCluster) -> None:
-    async with closing(await NatsJournal.open(nats_cluster.place("log"))) as journal:
+    async with closing(await NatsJournal.open(nats_cluster.location("log"))) as journal:
         for index in range(10):
             await append_patiently(journal, index)
         leader = (await journal._jetstream.stream_info(journal._stream)).cluster.leader
@@ -72,7 +72,7 @@ async def test_killed_leader_loses_no_batch(nats_cluster: NatsCluster) -> None:
 
 
 async def test_append_with_lost_answer_is_not_repeated(nats_server: NatsServer, monkeypatch: Any) -> None:
-    async with closing(await NatsJournal.open(nats_server.place("lost"))) as journal:
+    async with closing(await NatsJournal.open(nats_server.location("lost"))) as journal:
         await journal.append(LOG[0], Position(0))
         publish = journal._jetstream.publish
         sent = 0
@@ -93,10 +93,10 @@ async def test_append_with_lost_answer_is_not_repeated(nats_server: NatsServer, 
 
 
 async def test_lost_append_differs_from_other_writers_batch(nats_server: NatsServer, monkeypatch: Any) -> None:
-    async with closing(await NatsJournal.open(nats_server.place("replaced"))) as journal:
+    async with closing(await NatsJournal.open(nats_server.location("replaced"))) as journal:
         for index in range(2):
             await journal.append(LOG[index], Position(index))
-        other = await NatsJournal.open(nats_server.place("replaced"))
+        other = await NatsJournal.open(nats_server.location("replaced"))
         publish, sent = journal._jetstream.publish, 0
 
         async def lose_first_request(*arguments: Any, **named: Any) -> Any:
@@ -118,11 +118,11 @@ async def test_lost_append_differs_from_other_writers_batch(nats_server: NatsSer
 def test_too_old_server_is_refused(nats_server: NatsServer, monkeypatch: Any) -> None:
     monkeypatch.setattr("weft.ledger.journal.nats_client._VERSION_MIN", (99, 0))
     with pytest.raises(Misconfigured, match="or newer"):
-        use(nats_server.place("old"), do_nothing)
+        use(nats_server.location("old"), do_nothing)
 
 
 async def test_foreign_message_is_reported_by_position(nats_server: NatsServer) -> None:
-    async with closing(await NatsJournal.open(nats_server.place("foreign"))) as journal:
+    async with closing(await NatsJournal.open(nats_server.location("foreign"))) as journal:
         await journal.append(LOG[0], Position(0))
         await journal._jetstream.publish("foreign.log", b"a letter to a friend")
         with pytest.raises(JournalDamaged, match="not a Weft batch") as damage:
@@ -132,7 +132,7 @@ async def test_foreign_message_is_reported_by_position(nats_server: NatsServer) 
 
 def test_server_without_immediate_sync_is_refused(tmp_path: Path) -> None:
     with NatsServer(tmp_path, sync="2m") as server, pytest.raises(Misconfigured, match="sync_interval: always"):
-        use(server.place("hasty"), lambda journal: journal.close())
+        use(server.location("hasty"), lambda journal: journal.close())
 
 
 def test_url_without_monitors_is_refused(nats_server: NatsServer) -> None:
@@ -141,25 +141,25 @@ def test_url_without_monitors_is_refused(nats_server: NatsServer) -> None:
 
 
 def test_every_server_that_is_up_must_sync(nats_server: NatsServer, tmp_path: Path) -> None:
-    place = nats_server.place("monitored")
+    location = nats_server.location("monitored")
     with NatsServer(tmp_path, sync="2m") as hasty:
-        both = msgspec.structs.replace(place, monitors=(*place.monitors, *hasty.place("").monitors))
+        both = msgspec.structs.replace(location, monitors=(*location.monitors, *hasty.location("").monitors))
         with pytest.raises(Misconfigured, match=f"{hasty.monitor_port} acknowledges writes before fsync"):
             use(both, lambda journal: journal.close())
     use(both, lambda journal: journal.close())
     with pytest.raises(JournalFailed, match="cannot read JetStream's settings"):
-        use(msgspec.structs.replace(place, monitors=both.monitors[1:]), lambda journal: journal.close())
+        use(msgspec.structs.replace(location, monitors=both.monitors[1:]), lambda journal: journal.close())
 
 
 def test_stream_that_expires_messages_is_refused(nats_server: NatsServer) -> None:
     async def make() -> None:
-        journal = await NatsJournal.open(nats_server.place("other"))
+        journal = await NatsJournal.open(nats_server.location("other"))
         await journal._jetstream.add_stream(StreamConfig(name="FORGETS", subjects=["forgets.log"], max_age=60))
         await journal.close()
 
     asyncio.run(make())
     with pytest.raises(Misconfigured, match="max_age"):
-        use(nats_server.place("forgets"), lambda journal: journal.close())
+        use(nats_server.location("forgets"), lambda journal: journal.close())
 
 
 @pytest.mark.parametrize(
@@ -180,21 +180,21 @@ def test_stream_that_expires_messages_is_refused(nats_server: NatsServer) -> Non
 )
 def test_unsafe_stream_is_refused(nats_server: NatsServer, name: str, settings: dict[str, Any], reason: str) -> None:
     async def make() -> None:
-        journal = await NatsJournal.open(nats_server.place("maker"))
+        journal = await NatsJournal.open(nats_server.location("maker"))
         wanted = {"subjects": [f"{name}.log"], "allow_direct": True, **settings}
         await journal._jetstream.add_stream(StreamConfig(name=name.upper(), **wanted))
         await journal.close()
 
     asyncio.run(make())
     with pytest.raises(Misconfigured, match=reason):
-        use(nats_server.place(name), lambda journal: journal.close())
+        use(nats_server.location(name), lambda journal: journal.close())
 
 
 def test_stream_with_too_few_replicas_is_refused(nats_cluster: NatsCluster) -> None:
-    place = nats_cluster.place("thin")
-    use(type(place)(kind=place.kind, servers=place.servers, name="thin", shown=place.shown), do_nothing)
+    location = nats_cluster.location("thin")
+    use(type(location)(kind=location.kind, servers=location.servers, name="thin", shown=location.shown), do_nothing)
     with pytest.raises(Misconfigured, match="1 of 3 replicas"):
-        use(place, do_nothing)
+        use(location, do_nothing)
 
 
 async def test_journal_reconnects_after_authorization_error(tmp_path: Path) -> None:
@@ -205,7 +205,7 @@ async def test_journal_reconnects_after_authorization_error(tmp_path: Path) -> N
             server.config.write_text(text)
             server.child.send_signal(signal.SIGHUP)
 
-        async with closing(await NatsJournal.open(server.place("back"))) as journal:
+        async with closing(await NatsJournal.open(server.location("back"))) as journal:
             await journal.append(LOG[0], Position(0))
             waiting = asyncio.ensure_future(journal.wait(Position(9), 10))
             await waiting
@@ -230,7 +230,7 @@ async def test_journal_waits_for_starting_server(tmp_path: Path, monkeypatch: An
     monkeypatch.setattr("weft.ledger.journal.nats.JOURNAL_CONNECT_MS_MAX", 60_000)
     with NatsServer(tmp_path) as server:
         server.kill()
-        opening = asyncio.ensure_future(NatsJournal.open(server.place("early")))
+        opening = asyncio.ensure_future(NatsJournal.open(server.location("early")))
         # Long enough for one failed attempt to connect.
         await asyncio.sleep(0.1)
         await asyncio.to_thread(server.start)
@@ -252,7 +252,7 @@ async def test_silent_server_times_out(monkeypatch: Any) -> None:
     async with await asyncio.start_server(stay_silent, "127.0.0.1", 0) as silent:
         url = f"nats://127.0.0.1:{silent.sockets[0].getsockname()[1]}"
         with pytest.raises(JournalFailed, match="cannot reach"):
-            await NatsJournal.open(JournalPlace(kind=JournalKind.NATS, servers=(url,), shown=url))
+            await NatsJournal.open(JournalLocation(kind=JournalKind.NATS, servers=(url,), shown=url))
         await asyncio.wait_for(closed_event.wait(), 5)
     assert ends == [b""]
 
@@ -268,11 +268,11 @@ async def patiently(request: Callable[[], Awaitable[Any]]) -> Any:
 
 
 async def test_replicated_pulses_move_to_disk_and_survive_a_restart_of_all_servers(nats_cluster: NatsCluster) -> None:
-    place = nats_cluster.place("older")
+    location = nats_cluster.location("older")
     _, pulses, _ = wanted_streams(StreamNames.of("older"), 3)
-    async with closing(await NatsJournal.open(nats_cluster.place("other"))) as other:
+    async with closing(await NatsJournal.open(nats_cluster.location("other"))) as other:
         await patiently(lambda: other._jetstream.add_stream(replace(pulses, storage=StorageType.MEMORY)))
-    async with closing(await NatsJournal.open(place)) as journal:
+    async with closing(await NatsJournal.open(location)) as journal:
         await patiently(lambda: journal.pulse(b"in memory"))
         with suppress(NotFoundError):  # The answer to an earlier attempt may have been late.
             await patiently(lambda: journal._jetstream.delete_stream("OLDER_PULSE"))
@@ -280,7 +280,7 @@ async def test_replicated_pulses_move_to_disk_and_survive_a_restart_of_all_serve
     nats_cluster.kill()
     for server in nats_cluster.servers:
         server.start()
-    async with closing(await patiently(lambda: NatsJournal.open(place))) as journal:
+    async with closing(await patiently(lambda: NatsJournal.open(location))) as journal:
         await patiently(lambda: journal.pulse(b"again"))
         assert await patiently(journal.last_pulse) == b"again"
         info = await patiently(lambda: journal._jetstream.stream_info("OLDER_PULSE"))
@@ -290,7 +290,7 @@ async def test_replicated_pulses_move_to_disk_and_survive_a_restart_of_all_serve
 
 async def test_pulses_work_after_server_restart(tmp_path: Path) -> None:
     with NatsServer(tmp_path) as server:
-        async with closing(await NatsJournal.open(server.place("again"))) as journal:
+        async with closing(await NatsJournal.open(server.location("again"))) as journal:
             await append_patiently(journal, 0)
             await journal.pulse(b"before")
             server.kill()
@@ -302,7 +302,7 @@ async def test_pulses_work_after_server_restart(tmp_path: Path) -> None:
 
 
 async def test_repeated_reads_can_be_cancelled(nats_server: NatsServer) -> None:
-    async with closing(await NatsJournal.open(nats_server.place("cancelled"))) as journal:
+    async with closing(await NatsJournal.open(nats_server.location("cancelled"))) as journal:
         await journal.append(LOG[0], Position(0))
 
         async def read_repeatedly() -> None:
@@ -321,7 +321,7 @@ async def test_repeated_reads_can_be_cancelled(nats_server: NatsServer) -> None:
 
 async def test_late_replica_is_not_damage(nats_server: NatsServer, monkeypatch: Any) -> None:
     monkeypatch.setattr("weft.ledger.journal.nats.REQUEST_MS_MAX", 200)
-    async with closing(await NatsJournal.open(nats_server.place("late"))) as journal:
+    async with closing(await NatsJournal.open(nats_server.location("late"))) as journal:
         await journal.append(LOG[0], Position(0))
 
         async def answer_nothing(_: int, __: int) -> list[Any]:
@@ -334,7 +334,7 @@ async def test_late_replica_is_not_damage(nats_server: NatsServer, monkeypatch: 
 
 
 async def test_wrong_hint_wakes_follower_once(nats_server: NatsServer) -> None:
-    async with closing(await NatsJournal.open(nats_server.place("wrong"))) as journal:
+    async with closing(await NatsJournal.open(nats_server.location("wrong"))) as journal:
         await journal.append(LOG[0], Position(0))
         await journal.wait(Position(1), 10)
         await journal._connection.publish(f"{journal._subject}.kept", b"", headers={"Nats-Sequence": "999999"})
@@ -350,9 +350,12 @@ def test_unreachable_server_is_named(tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr("weft.ledger.journal.nats.JOURNAL_CONNECT_MS_MAX", 300)
     server = NatsServer(tmp_path)
     server.kill()
-    place = server.place("gone")
+    location = server.location("gone")
     with pytest.raises(JournalFailed, match=str(server.port)):
-        use(type(place)(kind=place.kind, servers=place.servers, shown=place.shown), lambda journal: journal.close())
+        use(
+            type(location)(kind=location.kind, servers=location.servers, shown=location.shown),
+            lambda journal: journal.close(),
+        )
 
 
 class Proxy:
@@ -406,9 +409,9 @@ async def test_silent_server_is_replaced_by_next_address(nats_server: NatsServer
     monkeypatch.setattr("nats.aio.client.shuffle", lambda servers: None)
     monkeypatch.setattr("weft.ledger.journal.nats._LOST_S_MAX", 0.3)
     proxy = Proxy(nats_server.port)
-    place = msgspec.structs.replace(nats_server.place("power"), servers=(await proxy.listen(),))
-    journal = await NatsJournal.open(place)
-    journal._place = msgspec.structs.replace(place, servers=(*place.servers, nats_server.url))
+    location = msgspec.structs.replace(nats_server.location("power"), servers=(await proxy.listen(),))
+    journal = await NatsJournal.open(location)
+    journal._location = msgspec.structs.replace(location, servers=(*location.servers, nats_server.url))
     await journal.append(LOG[0], Position(0))
     proxy.lose_power()
     async with asyncio.timeout(20):
@@ -426,10 +429,10 @@ USERS = """accounts {{ A {{ jetstream: {limits}, users: [
 ] }} }}"""
 
 
-async def open_refused(place: JournalPlace) -> None:
+async def open_refused(location: JournalLocation) -> None:
     """Open a journal that is refused, and let the client close its connection."""
     try:
-        await NatsJournal.open(place)
+        await NatsJournal.open(location)
     finally:
         await asyncio.gather(*natsclient._CLOSING)
 
@@ -437,14 +440,14 @@ async def open_refused(place: JournalPlace) -> None:
 def test_login_and_permission_errors_are_reported(tmp_path: Path) -> None:
     with NatsServer(tmp_path, settings=[USERS.format(limits="enabled")]) as server:
 
-        def place(login: str) -> JournalPlace:
+        def location(login: str) -> JournalLocation:
             url = f"nats://{login}@127.0.0.1:{server.port}/rights?monitor=none"
             return parse_journal(url, "WEFT_JOURNAL")
 
-        use(place("weft:p%2Fa%3Fs%23s%2520"), lambda journal: journal.append(LOG[0], Position(0)))
+        use(location("weft:p%2Fa%3Fs%23s%2520"), lambda journal: journal.append(LOG[0], Position(0)))
         for login, reason in (("weft:secret", "Authorization Violation"), ("poor:poor", "permissions violation")):
             with pytest.raises((Misconfigured, JournalFailed), match=reason) as refusal:
-                asyncio.run(open_refused(msgspec.structs.replace(place(login), name="another")))
+                asyncio.run(open_refused(msgspec.structs.replace(location(login), name="another")))
             assert "secret" not in str(refusal.value)
 
 
@@ -467,7 +470,7 @@ def test_account_with_size_limit_gets_limited_streams(tmp_path: Path) -> None:
 
 async def test_trim_before_oldest_batch_sends_no_request(nats_server: NatsServer, monkeypatch: Any) -> None:
     # Some servers delete everything when they are asked to purge what is before the first message.
-    async with closing(await NatsJournal.open(nats_server.place("untrimmed"))) as journal:
+    async with closing(await NatsJournal.open(nats_server.location("untrimmed"))) as journal:
         for index in range(3):
             await journal.append(LOG[index], Position(index))
         purged: list[Any] = []

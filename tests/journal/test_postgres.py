@@ -18,7 +18,7 @@ from harness.ports import free_port
 from weft.ledger.journal.postgres import PostgresJournal
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
-from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.journal_address import JournalKind, JournalLocation
 from weft.runtime.closing import closing
 
 # Calls with a deadline of one second must end by then, even on a busy machine.
@@ -34,9 +34,9 @@ ANOTHER = ELSEWHERE.log[2]
 """What another writer might append after the first two of them."""
 
 
-def use(place: Any, scenario: Callable[[PostgresJournal], Awaitable[None]]) -> None:
+def use(location: Any, scenario: Callable[[PostgresJournal], Awaitable[None]]) -> None:
     async def main() -> None:
-        async with closing(await PostgresJournal.open(place)) as journal:
+        async with closing(await PostgresJournal.open(location)) as journal:
             await scenario(journal)
 
     asyncio.run(main())
@@ -94,7 +94,7 @@ async def slow_to_close(server: PostgresServer) -> AsyncIterator[int]:
 
 
 async def test_broken_connection_is_replaced(postgres_server: PostgresServer) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("broken"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("broken"))) as journal:
         await append_all(journal, last=4)
         await end_connections(postgres_server)
         await append_all(journal, first=4, last=5)
@@ -107,9 +107,9 @@ async def test_broken_connection_is_replaced(postgres_server: PostgresServer) ->
 
 async def test_connection_ended_while_idle_is_replaced(postgres_server: PostgresServer) -> None:
     async with slow_to_close(postgres_server) as port:
-        place = postgres_server.place("ended")
-        behind = place.servers[0].replace(f":{postgres_server.port}/", f":{port}/")
-        journal = await PostgresJournal.open(msgspec.structs.replace(place, servers=(behind,)))
+        location = postgres_server.location("ended")
+        behind = location.servers[0].replace(f":{postgres_server.port}/", f":{port}/")
+        journal = await PostgresJournal.open(msgspec.structs.replace(location, servers=(behind,)))
         await append_all(journal, last=4)
         await asyncio.gather(*(journal.tail() for _ in range(3)))
         await end_connections(postgres_server)
@@ -121,7 +121,7 @@ async def test_connection_ended_while_idle_is_replaced(postgres_server: Postgres
 
 
 async def test_interrupted_read_is_repeated(postgres_server: PostgresServer) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("reads"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("reads"))) as journal:
         await append_all(journal, last=3)
         ended = False
 
@@ -145,9 +145,9 @@ async def test_silent_host_leaves_time_for_next_one(
         writer.close()
 
     async with await asyncio.start_server(stay_silent, "127.0.0.1", 0) as silent:
-        port, place = silent.sockets[0].getsockname()[1], postgres_server.place("second")
-        silent_url = place.servers[0].replace(f":{postgres_server.port}/", f":{port}/")
-        journal = await PostgresJournal.open(msgspec.structs.replace(place, servers=(silent_url, *place.servers)))
+        port, location = silent.sockets[0].getsockname()[1], postgres_server.location("second")
+        silent_url = location.servers[0].replace(f":{postgres_server.port}/", f":{port}/")
+        journal = await PostgresJournal.open(msgspec.structs.replace(location, servers=(silent_url, *location.servers)))
         await append_all(journal, last=2)
         assert await journal.tail() == 2
         await journal.close()
@@ -156,7 +156,7 @@ async def test_silent_host_leaves_time_for_next_one(
 async def test_append_waits_for_restarting_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_APPEND_MS_MAX", 60_000)
     with PostgresServer() as server:
-        async with closing(await PostgresJournal.open(server.place("restarted"))) as journal:
+        async with closing(await PostgresJournal.open(server.location("restarted"))) as journal:
             await append_all(journal, last=2)
             server.stop()
             appending = asyncio.ensure_future(append_all(journal, first=2, last=3))
@@ -169,7 +169,7 @@ async def test_journal_waits_for_starting_server(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_CONNECT_MS_MAX", 60_000)
     with PostgresServer() as server:
         server.stop()
-        opening = asyncio.ensure_future(PostgresJournal.open(server.place("early")))
+        opening = asyncio.ensure_future(PostgresJournal.open(server.location("early")))
         await asyncio.to_thread(server.start)
         journal = await opening
         await append_all(journal, last=1)
@@ -179,11 +179,11 @@ async def test_journal_waits_for_starting_server(monkeypatch: pytest.MonkeyPatch
 def test_unreachable_server_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_CONNECT_MS_MAX", 300)
     port = free_port()
-    place = JournalPlace(
+    location = JournalLocation(
         kind=JournalKind.POSTGRES, servers=(f"postgresql://weft@127.0.0.1:{port}/postgres",), shown=f"127.0.0.1:{port}"
     )
     with pytest.raises(JournalFailed, match=str(port)):
-        use(place, append_all)
+        use(location, append_all)
 
 
 def lose_one_answer(journal: PostgresJournal, then: Callable[..., Awaitable[None]]) -> None:
@@ -198,7 +198,7 @@ def lose_one_answer(journal: PostgresJournal, then: Callable[..., Awaitable[None
 
 
 async def test_append_with_lost_answer_is_not_repeated(postgres_server: PostgresServer) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("lost"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("lost"))) as journal:
         await append_all(journal, last=1)
         lose_one_answer(journal, journal._append.fetchrow)
         await append_all(journal, first=1, last=2)
@@ -206,8 +206,8 @@ async def test_append_with_lost_answer_is_not_repeated(postgres_server: Postgres
 
 
 async def test_lost_append_differs_from_other_writers_batch(postgres_server: PostgresServer) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("replaced"))) as journal:
-        other = await PostgresJournal.open(postgres_server.place("replaced"))
+    async with closing(await PostgresJournal.open(postgres_server.location("replaced"))) as journal:
+        other = await PostgresJournal.open(postgres_server.location("replaced"))
         await append_all(journal, last=2)
         lose_one_answer(journal, lambda *_: other.append(ANOTHER, Position(2)))
         with pytest.raises(PositionTaken):
@@ -220,7 +220,7 @@ async def test_stopped_server_does_not_delay_past_deadline(monkeypatch: pytest.M
     monkeypatch.setattr("weft.ledger.journal.postgres.REQUEST_MS_MAX", 1_000)
     monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_APPEND_MS_MAX", 1_000)
     with PostgresServer() as server:
-        async with closing(await PostgresJournal.open(server.place("frozen"))) as journal:
+        async with closing(await PostgresJournal.open(server.location("frozen"))) as journal:
             await append_all(journal, last=2)
             await journal.pulse(b"alive")
             processes = [server.child.pid, *children_of(server.child.pid)]
@@ -259,7 +259,7 @@ async def test_stopped_server_does_not_delay_past_deadline(monkeypatch: pytest.M
 async def test_timed_out_request_gives_up_its_connection(
     postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("slow"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("slow"))) as journal:
         await append_all(journal, last=3)
         monkeypatch.setattr("weft.ledger.journal.postgres.REQUEST_MS_MAX", 300)
         connection = await asyncpg.connect(postgres_server.url)
@@ -275,13 +275,13 @@ async def test_timed_out_request_gives_up_its_connection(
 
 
 async def test_first_wait_finds_batch_from_before_it_listened(postgres_server: PostgresServer) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("late"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("late"))) as journal:
         await append_all(journal, last=2)
         await asyncio.wait_for(journal.wait(Position(1), 60_000), BUSY_S)
 
 
 async def test_follower_reconnects_its_listener(postgres_server: PostgresServer) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("deaf"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("deaf"))) as journal:
         await append_all(journal, last=1)
         await journal.wait(Position(1), 10)
         await execute(
@@ -298,7 +298,7 @@ async def test_follower_reconnects_its_listener(postgres_server: PostgresServer)
 @pytest.mark.parametrize("payload", ["999999", "a letter to a friend"])
 async def test_wrong_hint_wakes_follower_once(postgres_server: PostgresServer, payload: str) -> None:
     name = f"rumour{len(payload)}"
-    async with closing(await PostgresJournal.open(postgres_server.place(name))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location(name))) as journal:
         await append_all(journal, last=1)
         await journal.wait(Position(1), 10)
         waiting = asyncio.ensure_future(journal.wait(Position(1), 5_000))
@@ -312,7 +312,7 @@ async def test_wrong_hint_wakes_follower_once(postgres_server: PostgresServer, p
 
 
 async def test_read_is_limited_in_size(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("wide"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("wide"))) as journal:
         await append_all(journal, last=8)
         limit_bytes = sum(len(sealed.body) for sealed in LOG[:3]) - 1
         monkeypatch.setattr("weft.ledger.journal.postgres.JOURNAL_READ_BYTES_MAX", limit_bytes)
@@ -331,7 +331,7 @@ async def test_read_is_limited_in_size(postgres_server: PostgresServer, monkeypa
 
 async def test_interrupted_trim_continues(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.ledger.journal.postgres._TRIM_AT_ONCE", 2)
-    async with closing(await PostgresJournal.open(postgres_server.place("parts"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("parts"))) as journal:
         await append_all(journal, last=9)
         # The state after an interrupted trim: the tail says six, but the rows are still there.
         await execute(postgres_server, "UPDATE parts.tail SET first = 6")
@@ -344,10 +344,10 @@ async def test_interrupted_trim_continues(postgres_server: PostgresServer, monke
 
 
 async def test_two_writers_conflict_at_any_isolation_level(postgres_server: PostgresServer) -> None:
-    place = postgres_server.place("strict")
+    location = postgres_server.location("strict")
     await execute(postgres_server, "ALTER ROLE weft SET default_transaction_isolation = 'serializable'")
     try:
-        journals = [await PostgresJournal.open(place) for _ in range(2)]
+        journals = [await PostgresJournal.open(location) for _ in range(2)]
     finally:
         await execute(postgres_server, "ALTER ROLE weft RESET default_transaction_isolation")
     for index in range(5):
@@ -360,7 +360,7 @@ async def test_two_writers_conflict_at_any_isolation_level(postgres_server: Post
 
 
 async def test_missing_tail_record_is_damage(postgres_server: PostgresServer) -> None:
-    async with closing(await PostgresJournal.open(postgres_server.place("noteless"))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location("noteless"))) as journal:
         await append_all(journal, last=2)
         await execute(postgres_server, "DELETE FROM noteless.tail")
         for verb in (
@@ -373,36 +373,36 @@ async def test_missing_tail_record_is_damage(postgres_server: PostgresServer) ->
                 await verb()
 
 
-def without_rights(place: Any) -> Any:
-    url = place.servers[0].replace("weft@", "poor@")
-    return type(place)(kind=place.kind, servers=(url,), name=place.name, shown=place.shown)
+def without_rights(location: Any) -> Any:
+    url = location.servers[0].replace("weft@", "poor@")
+    return type(location)(kind=location.kind, servers=(url,), name=location.name, shown=location.shown)
 
 
 def test_missing_permissions_are_reported(postgres_server: PostgresServer) -> None:
-    place = postgres_server.place("rights")
-    use(place, lambda journal: append_all(journal, last=1))
+    location = postgres_server.location("rights")
+    use(location, lambda journal: append_all(journal, last=1))
 
     async def grant(*statements: str) -> None:
         await execute(postgres_server, *statements)
 
     asyncio.run(grant("DROP ROLE IF EXISTS poor", "CREATE ROLE poor LOGIN"))
     with pytest.raises(Misconfigured, match=r"CREATE SCHEMA .* AUTHORIZATION"):
-        use(without_rights(postgres_server.place("nowhere")), append_all)
+        use(without_rights(postgres_server.location("nowhere")), append_all)
     with pytest.raises(Misconfigured, match="rights"):
-        use(without_rights(place), append_all)
+        use(without_rights(location), append_all)
     # The user could read, so the coordinator would start, but every write would fail.
     asyncio.run(
         grant("GRANT USAGE ON SCHEMA rights TO poor", "GRANT SELECT, INSERT ON ALL TABLES IN SCHEMA rights TO poor")
     )
     with pytest.raises(Misconfigured, match=r"batches \(DELETE\), tail \(UPDATE\)"):
-        use(without_rights(place), append_all)
+        use(without_rights(location), append_all)
     asyncio.run(grant("CREATE SCHEMA given AUTHORIZATION poor"))
-    use(without_rights(postgres_server.place("given")), append_all)
+    use(without_rights(postgres_server.location("given")), append_all)
 
 
 async def test_coordinators_can_create_schema_at_once(postgres_server: PostgresServer) -> None:
-    place = postgres_server.place("together")
-    journals = await asyncio.gather(*(PostgresJournal.open(place) for _ in range(4)))
+    location = postgres_server.location("together")
+    journals = await asyncio.gather(*(PostgresJournal.open(location) for _ in range(4)))
     await append_all(journals[0], last=2)
     assert list(await journals[1].read(Position(0), 10)) == LOG[:2]
     for journal in journals:
@@ -421,7 +421,7 @@ async def test_coordinators_can_create_schema_at_once(postgres_server: PostgresS
 )
 async def test_damage_is_reported_by_position(postgres_server: PostgresServer, harm: str, position: int) -> None:
     name = f"harmed{abs(hash(harm))}"
-    async with closing(await PostgresJournal.open(postgres_server.place(name))) as journal:
+    async with closing(await PostgresJournal.open(postgres_server.location(name))) as journal:
         await append_all(journal, last=10)
         await execute(postgres_server, harm.format(name))
         with pytest.raises(JournalDamaged) as damage:
@@ -431,10 +431,10 @@ async def test_damage_is_reported_by_position(postgres_server: PostgresServer, h
 
 def test_server_without_fsync_is_refused() -> None:
     with PostgresServer("fsync=off") as server, pytest.raises(Misconfigured, match="fsync"):
-        use(server.place("hasty"), lambda journal: journal.close())
+        use(server.location("hasty"), lambda journal: journal.close())
 
 
 async def test_session_syncs_regardless_of_server_default() -> None:
     with PostgresServer("synchronous_commit=off") as server:
-        async with closing(await PostgresJournal.open(server.place("default"))) as journal:
+        async with closing(await PostgresJournal.open(server.location("default"))) as journal:
             assert await journal._ask("look", lambda server: server.fetchval("SHOW synchronous_commit")) == "on"

@@ -39,7 +39,7 @@ def make_certificate(folder: Path) -> tuple[Path, Path]:
 
 async def test_postgres_journal_waits_for_the_primary() -> None:
     with PostgresServer() as server:
-        async with closing(await PostgresJournal.open(server.place("switched"))) as journal:
+        async with closing(await PostgresJournal.open(server.location("switched"))) as journal:
             await append_all(journal, last=2)
             server.stop()
             (server.directory / "data" / "standby.signal").touch()
@@ -54,11 +54,11 @@ async def test_postgres_journal_waits_for_the_primary() -> None:
 
 
 async def test_postgres_backup_is_restored_beside_a_follower(postgres_server: PostgresServer, tmp_path: Path) -> None:
-    place, backup = postgres_server.place("restored"), tmp_path / "backup"
-    async with closing(await PostgresJournal.open(place)) as writer:
+    location, backup = postgres_server.location("restored"), tmp_path / "backup"
+    async with closing(await PostgresJournal.open(location)) as writer:
         await append_all(writer, last=3)
         run_program("pg_dump", "--format=custom", "--schema=restored", f"--file={backup}", postgres_server.url)
-        async with closing(await PostgresJournal.open(place)) as follower:
+        async with closing(await PostgresJournal.open(location)) as follower:
             await execute(postgres_server, "SET lock_timeout = '10s'", "VACUUM FULL restored.tail")
             run_program("pg_restore", "--clean", "--single-transaction", f"--dbname={postgres_server.url}", backup)
             await append_all(writer, first=3)
@@ -70,7 +70,7 @@ async def test_postgres_sessions_stop_waiting_for_a_lock(
 ) -> None:
     monkeypatch.setattr("weft.ledger.journal.postgres.REQUEST_MS_MAX", 60_000)
     async with (
-        closing(await PostgresJournal.open(postgres_server.place("locked"))) as journal,
+        closing(await PostgresJournal.open(postgres_server.location("locked"))) as journal,
         closing(await asyncpg.connect(postgres_server.url)) as administrator,
     ):
         await administrator.execute("BEGIN; LOCK locked.tail")
@@ -97,11 +97,11 @@ async def test_postgres_verifies_the_certificate(tmp_path: Path) -> None:
 async def test_nats_verifies_the_certificate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     certificate, key = make_certificate(tmp_path)
     with NatsServer(tmp_path, settings=[f'tls {{ cert_file: "{certificate}", key_file: "{key}" }}']) as server:
-        place = parse_journal(f"tls://127.0.0.1:{server.port}/secure?monitor=none", "WEFT_JOURNAL")
+        location = parse_journal(f"tls://127.0.0.1:{server.port}/secure?monitor=none", "WEFT_JOURNAL")
         with pytest.raises(Misconfigured, match=r"not trusted.*CERTIFICATE_VERIFY_FAILED"):
-            await open_shared_journal(place)
+            await open_shared_journal(location)
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
-        async with closing(await open_shared_journal(place)) as journal:
+        async with closing(await open_shared_journal(location)) as journal:
             await journal.append(LOG[0], Position(0))
 
 
@@ -123,7 +123,7 @@ async def test_nats_stream_is_created_once_the_cluster_has_formed(
         raise BadRequestError(code=400, err_code=10005, description="no suitable peers for placement")
 
     monkeypatch.setattr(JetStreamContext, "add_stream", refuse_once)
-    async with closing(await open_shared_journal(nats_server.place("forming"))) as journal:
+    async with closing(await open_shared_journal(nats_server.location("forming"))) as journal:
         await journal.append(LOG[0], Position(0))
 
 

@@ -83,11 +83,11 @@ def test_any_changed_byte_or_truncation_is_detected(tmp_path: Path, small_pieces
     kept = folder(tmp_path)
     path = kept.write(SNAPSHOT)
     content = path.read_bytes()
-    for place in range(0, len(content), max(1, len(content) // 97)):
-        path.write_bytes(content[:place] + bytes([content[place] ^ 4]) + content[place + 1 :])
+    for position in range(0, len(content), max(1, len(content) // 97)):
+        path.write_bytes(content[:position] + bytes([content[position] ^ 4]) + content[position + 1 :])
         with pytest.raises(SnapshotDamaged, match=str(SNAPSHOT.position)):
             kept.read(SNAPSHOT.position)
-        path.write_bytes(content[:place])
+        path.write_bytes(content[:position])
         with pytest.raises(SnapshotDamaged):
             kept.read(SNAPSHOT.position)
 

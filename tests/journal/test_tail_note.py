@@ -112,10 +112,10 @@ async def test_copy_made_while_journal_is_written_opens(tmp_path: Path) -> None:
     original, copy = tmp_path / "original", tmp_path / "copy"
     original.mkdir()
     journal = SqliteJournal(original)
-    for place, sealed in enumerate(LOG):
-        if place == END - 5:
+    for index, sealed in enumerate(LOG):
+        if index == END - 5:
             shutil.copytree(original, copy)
-        await journal.append(sealed, Position(place))
+        await journal.append(sealed, Position(index))
     shutil.copy(original / "journal.sqlite.tail", copy)
     await journal.close()
     assert await log_of(copy) == LOG[:-5]

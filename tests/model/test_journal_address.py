@@ -42,11 +42,11 @@ from weft.model.journal_address import JournalKind, parse_journal
 def test_setting_names_journal_servers_and_options(
     text: str, kind: str, servers: tuple[str, ...], name: str, replicas: int, monitor: str
 ) -> None:
-    place = parse_journal(text, "WEFT_JOURNAL")
-    found = (place.kind, place.servers, place.name, place.replicas, " ".join(place.monitors))
+    location = parse_journal(text, "WEFT_JOURNAL")
+    found = (location.kind, location.servers, location.name, location.replicas, " ".join(location.monitors))
     assert found == (kind, servers, name, replicas, monitor)
-    assert place.is_shared == (place.kind in (JournalKind.NATS, JournalKind.POSTGRES))
-    assert "u:p" not in place.shown
+    assert location.is_shared == (location.kind in (JournalKind.NATS, JournalKind.POSTGRES))
+    assert "u:p" not in location.shown
 
 
 @pytest.mark.parametrize(

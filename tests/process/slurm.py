@@ -102,7 +102,7 @@ class Slurm:
             *own_device(PRIVILEGED),
             # As distributions have it.
             "! test -e /dev/fuse || { mknod -m 666 /mnt/fuse c 10 229 && mount --bind /mnt/fuse /dev/fuse; }",
-            *(f"mount --bind /mnt/local/{index} {place}" for index, place in enumerate(_LOCAL)),
+            *(f"mount --bind /mnt/local/{index} {location}" for index, location in enumerate(_LOCAL)),
             *first,
             f'cd {HOME}; SLURM_CONF=/mnt/etc/slurm.conf exec "$@"',
         ]

@@ -18,7 +18,7 @@ from weft.ledger.core.region import USABLE_STATES
 from weft.model.object import ObjectHash
 from weft.model.stripes import STRIPE_BYTES
 from weft.testing.cluster import Cluster, question, questions
-from weft.testing.coordinator_machine import PLACE, Host
+from weft.testing.coordinator_machine import HOSTNAME, Host
 from weft.testing.engines import MODELS, POOL_IDS, SLOTS_MAX
 from weft.testing.faults import Fault
 from weft.testing.lender_machine import SimulatedMachine
@@ -100,8 +100,8 @@ class Actions:
                 cluster.server.start()
             else:
                 cluster.server.process.resume()
-        if cluster.places is not None:
-            cluster.places.relent()
+        if cluster.layer_machines is not None:
+            cluster.layer_machines.relent()
         clocks = [host.clock for host in cluster.hosts] + [machine.clock for machine in cluster.machines.values()]
         for clock in (*clocks, *(program.clock for program in cluster.programs)):
             clock.set_right()
@@ -213,10 +213,10 @@ class Actions:
 
     def harm_place(self) -> None:
         """Kill, power off, pause, slow down or break machines of an availability layer."""
-        if self.cluster.places is None:
+        if self.cluster.layer_machines is None:
             return
         how = self.rng.choice(["kill", "power", "pause", "harm", "harm"])
-        for machine in self.cluster.places.draw(self.rng):
+        for machine in self.cluster.layer_machines.draw(self.rng):
             self._harm(machine, how)
 
     def harm_journal(self) -> None:
@@ -227,11 +227,11 @@ class Actions:
     def cut_coordinator(self) -> None:
         """Cut a coordinator off from the journal or a layer, in one direction or both."""
         far = [] if self.cluster.server is None else [self.cluster.server.name] * 3
-        if self.cluster.places is not None:
-            far += [machine.name for machine in self.cluster.places.machines]
+        if self.cluster.layer_machines is not None:
+            far += [machine.name for machine in self.cluster.layer_machines.machines]
         if not far:
             return
-        source, target = self._host().place, self.rng.choice(far)
+        source, target = self._host().hostname, self.rng.choice(far)
         if self.rng.random() < 0.5:
             source, target = target, source
         self.cluster.network.cut(source, target, both=self.rng.random() < 0.5)
@@ -241,7 +241,7 @@ class Actions:
         """Cut a machine off from the coordinator or another machine, in one direction or both."""
         names = [machine.name for machine in self._machines()]
         source = self.rng.choice(names)
-        target = PLACE if self.rng.random() < 0.7 else self.rng.choice(names)
+        target = HOSTNAME if self.rng.random() < 0.7 else self.rng.choice(names)
         if self.rng.random() < 0.5:
             source, target = target, source
         self.cluster.network.cut(source, target, both=self.rng.random() < 0.5)
@@ -250,7 +250,7 @@ class Actions:
         """Cut many machines off from the coordinator at once."""
         for machine in self._machines():
             if self.rng.random() < 0.6:
-                self.cluster.network.cut(machine.name, PLACE)
+                self.cluster.network.cut(machine.name, HOSTNAME)
         self._later(self._while_s(), self.cluster.network.heal_all)
 
     def heal_link(self) -> None:

@@ -65,7 +65,7 @@ class MachineHttp:
 
 
 class AdministeredMachine(SimulatedMachine):
-    """`name` is its hostname and its place in the network, and `node_name` is what `--name` says."""
+    """`name` is its hostname in the network, and `node_name` is what `--name` says."""
 
     def __init__(
         self, network: Network, server: JournalServer, urls: Sequence[str], directory: Path, *, order: int, seed: int

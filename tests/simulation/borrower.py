@@ -17,7 +17,7 @@ from weft.api.regions import AttachmentOpenedBody, RegionInfo
 from weft.model.errors import WeftError
 from weft.model.object import ObjectHash
 from weft.testing.cluster import questions
-from weft.testing.coordinator_machine import PLACE
+from weft.testing.coordinator_machine import HOSTNAME
 from weft.testing.network import SimulatedHttp
 
 _FLUSH_S = 0.03
@@ -44,7 +44,7 @@ class Borrower:
         self.under_way = 0
         self._cluster = cluster
         self._process = cluster.program(name)
-        self._http = SimulatedHttp(cluster.network, self._process, PLACE)
+        self._http = SimulatedHttp(cluster.network, self._process, HOSTNAME)
 
     @property
     def is_busy(self) -> bool:

@@ -28,12 +28,12 @@ class ChainActions(Actions):
             self._later(self._while_s(), partial(self._ensure_coordinator, host))
 
     def cut_members(self):
-        network, place = self.cluster.network, self._host().place
-        others = [host.place for host in self.cluster.hosts if host.place != place]
+        network, hostname = self.cluster.network, self._host().hostname
+        others = [host.hostname for host in self.cluster.hosts if host.hostname != hostname]
         outage_s = self._outage_s()
         for other in self.rng.sample(others, self.rng.randint(1, len(others))):
-            network.cut(place, other, both=self.rng.random() < 0.7)
-            self._later(outage_s, partial(network.heal, place, other))
+            network.cut(hostname, other, both=self.rng.random() < 0.7)
+            self._later(outage_s, partial(network.heal, hostname, other))
 
     def replace_writer(self):
         for host in self.cluster.hosts:

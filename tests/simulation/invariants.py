@@ -57,10 +57,10 @@ class Judge:
 
     def commitment_of(self, position: Position) -> str:
         """The commitment of the batch at a position, as layers know it."""
-        places = self.cluster.places
-        assert places is not None, "only layers use commitments"
+        layer_machines = self.cluster.layer_machines
+        assert layer_machines is not None, "only layers use commitments"
         batch, body = self.batches[position - 1], self.cluster.rows()[position - 1].body
-        return commit_to(wrap(places.key, batch.cluster_id, Kind.BATCH, position, body))
+        return commit_to(wrap(layer_machines.key, batch.cluster_id, Kind.BATCH, position, body))
 
     def _follow(self) -> list[Batch]:
         rows = self.cluster.rows()
@@ -87,11 +87,11 @@ def invariant_replay_gives_current_state(judge: Judge) -> None:
         state = host.state
         if state is None or state.marks.position != judge.state.marks.position:
             continue
-        if state.marks.position == judge.digest_checked_at.get(host.place) and judge.looks % 16:
+        if state.marks.position == judge.digest_checked_at.get(host.hostname) and judge.looks % 16:
             continue
-        judge.digest_checked_at[host.place] = state.marks.position
+        judge.digest_checked_at[host.hostname] = state.marks.position
         if state_digest(state) != state_digest(judge.state):
-            raise BrokenError(f"the state of {host.place} at {state.marks.position} is not what its log implies")
+            raise BrokenError(f"the state of {host.hostname} at {state.marks.position} is not what its log implies")
 
 
 def invariant_every_coordinator_follows_the_log(judge: Judge) -> None:
@@ -101,7 +101,7 @@ def invariant_every_coordinator_follows_the_log(judge: Judge) -> None:
         if state is None or not 0 < state.marks.position <= len(judge.digests):
             continue
         if state.marks.log_digest != judge.digests[state.marks.position - 1]:
-            raise BrokenError(f"{host.place} came to {state.marks.position} by another log than the journal's")
+            raise BrokenError(f"{host.hostname} came to {state.marks.position} by another log than the journal's")
 
 
 def invariant_no_coordinator_is_ahead_of_the_disk(judge: Judge) -> None:
@@ -117,12 +117,12 @@ def invariant_no_coordinator_is_ahead_of_the_disk(judge: Judge) -> None:
 
 def invariant_writes_are_logged_once_acknowledged(judge: Judge) -> None:
     """Every acknowledged change has an event in the log, and its batch is in a layer if there are layers."""
-    promised, places = judge.cluster.observer.causes_promised, judge.cluster.places
+    promised, layer_machines = judge.cluster.observer.causes_promised, judge.cluster.layer_machines
     for request_id, what in promised.items():
         position = judge.causes.get(request_id)
         if position is None:
             raise BrokenError(f"{what} was acknowledged under {request_id} and is not in the log")
-        if places is not None and not places.keeps(judge.commitment_of(position)):
+        if layer_machines is not None and not layer_machines.keeps(judge.commitment_of(position)):
             raise BrokenError(f"{what} was acknowledged as available at {position}, and no layer has it")
     promised.clear()
 
@@ -144,7 +144,7 @@ def invariant_no_process_failed(judge: Judge) -> None:
     cluster = judge.cluster
     failures = [failure for machine in cluster.machines.values() for failure in machine.failures]
     errors = [error for host in cluster.hosts for error in host.errors]
-    found = cluster.places.errors() if cluster.places is not None else []
+    found = cluster.layer_machines.errors() if cluster.layer_machines is not None else []
     for met in (errors, found, failures, cluster.loop.mishaps):
         if met:
             raise BrokenError(met[0])
@@ -294,8 +294,8 @@ def invariant_lenders_keep_generations(judge: Judge) -> None:
         if memory.held_bytes > machine.lend_bytes:
             raise BrokenError(f"{machine.name} holds {memory.held_bytes} bytes and lends {machine.lend_bytes}")
         for region_id, generation in memory.gates.items():
-            place = f"{machine.name}/{machine.incarnation}/{memory.gates_closed[region_id]}"
-            judge.grows("the gate", f"{region_id} on {place}", generation)
+            hostname = f"{machine.name}/{machine.incarnation}/{memory.gates_closed[region_id]}"
+            judge.grows("the gate", f"{region_id} on {hostname}", generation)
 
 
 def invariant_lost_extents_stay_lost(judge: Judge) -> None:

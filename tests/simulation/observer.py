@@ -18,7 +18,7 @@ from weft.model.ids import AttachmentId, NodeId
 from weft.model.node import NodeStatus
 from weft.model.object import REPLICA_COUNT, ObjectHash
 from weft.testing.cluster import Cluster
-from weft.testing.coordinator_machine import PLACE, Host
+from weft.testing.coordinator_machine import HOSTNAME, Host
 from weft.testing.lender_machine import SimulatedMachine
 from weft.testing.network import Exchange
 
@@ -36,9 +36,9 @@ class Observer:
         self, hosts: Sequence[Host], machines: Mapping[str, SimulatedMachine], now_s: Callable[[], float]
     ) -> None:
         self.breaches: list[str] = []
-        self.dispatches = {host.place: Dispatches(self.breaches) for host in hosts}
+        self.dispatches = {host.hostname: Dispatches(self.breaches) for host in hosts}
         for host in hosts:
-            host.attend = self.dispatches[host.place].attend
+            host.attend = self.dispatches[host.hostname].attend
         self.position_promised = 0
         self.causes_promised: dict[str, str] = {}
         self.heartbeat_count = 0
@@ -47,19 +47,19 @@ class Observer:
         self._machines, self._now_s = machines, now_s
         self._beat_positions: dict[NodeId, int] = {}
         self._beats_s: defaultdict[NodeId, deque[float]] = defaultdict(lambda: deque(maxlen=BEATS_PER_S_MAX + 1))
-        self._hosts = {host.place: host for host in hosts}
+        self._hosts = {host.hostname: host for host in hosts}
 
     def on_response(self, exchange: Exchange, response: Response) -> None:
         """An answer leaves a coordinator."""
         host = self._hosts.get(exchange.server.name) if exchange.server is not None else None
-        if host is None or exchange.target != PLACE:
+        if host is None or exchange.target != HOSTNAME:
             return
         if response.status >= 500 and response.status not in (503, 504):
             self.breaches.append(f"{exchange.request.method} {exchange.request.target} was answered {response.status}")
         if not 200 <= response.status < 300:
             if "/v2/placements" in exchange.request.target:
                 code = msgspec.json.decode(response.body).get("code", "")
-                self.dispatches[host.place].on_refused(code, exchange.request.body)
+                self.dispatches[host.hostname].on_refused(code, exchange.request.body)
             return
         self.position_promised = max(self.position_promised, int(response.headers.get("weft-position", "0")))
         what = _kind(exchange.request.method, exchange.request.target)
@@ -69,7 +69,7 @@ class Observer:
             self.causes_promised.setdefault(exchange.request.headers["weft-request-id"], what)
         if what == "attach":
             self._on_attached(response, host)
-        self._on_dispatched(what, exchange.request.target, response, self.dispatches[host.place])
+        self._on_dispatched(what, exchange.request.target, response, self.dispatches[host.hostname])
 
     def on_dropped(self, object_hash: ObjectHash) -> None:
         """A machine deleted a copy because of the plan. This must not have been the last one."""

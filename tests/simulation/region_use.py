@@ -126,8 +126,8 @@ class RegionUse:
             # A page that its writer still has is not fetched.
             return
         extent, layout = self._extent(page[0]), self._region.layout.generation
-        place = (self._region.region_id, page)
-        due = max(self.contents.flushed.get(place, 0), self.contents.seen.get(place, 0))
+        location = (self._region.region_id, page)
+        due = max(self.contents.flushed.get(location, 0), self.contents.seen.get(location, 0))
         self._reading[layout] = self._reading.get(layout, 0) + 1
         try:
             for replica in self._process.rng.sample(extent.replicas, len(extent.replicas)):
@@ -268,8 +268,8 @@ class RegionUse:
         self.contents.reads += 1
         own = value in {self._dirty.get(page), self._early.get(page)}
         if not own:
-            place = (self._region.region_id, page)
-            self.contents.seen[place] = max(value, self.contents.seen.get(place, 0))
+            location = (self._region.region_id, page)
+            self.contents.seen[location] = max(value, self.contents.seen.get(location, 0))
         if value < due or not (value == 0 or value in self.contents.sent or own):
             what = f"older than {due}, which was flushed or read before" if value < due else "given up by its writer"
             self._cluster.observer.breaches.append(

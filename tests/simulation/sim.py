@@ -215,12 +215,12 @@ class Simulation:
 
     def _rebuild_from_the_primary(self) -> None:
         """Rebuild the state from the primary's blobs alone, which must have every batch once."""
-        places = self.cluster.places
-        if places is None:
+        layer_machines = self.cluster.layer_machines
+        if layer_machines is None:
             return
         batches: dict[Position, bytes] = {}
-        for blob in places.primary.blobs().values():
-            envelope = unwrap(blob, [places.key.public])
+        for blob in layer_machines.primary.blobs().values():
+            envelope = unwrap(blob, [layer_machines.key.public])
             if (
                 envelope.kind is Kind.BATCH
                 and batches.setdefault(Position(envelope.sequence), envelope.payload) != envelope.payload
@@ -306,7 +306,7 @@ class Simulation:
         """Check that the primary has everything, and that every other coordinator has read the whole log."""
         for host in self.cluster.hosts:
             if host.state is None or host.state.marks.position != state.marks.position:
-                return f"{host.place} has not followed to {state.marks.position}"
+                return f"{host.hostname} has not followed to {state.marks.position}"
         coordinator = self.cluster.host.coordinator
         if coordinator is None or coordinator.availability is None:
             return None

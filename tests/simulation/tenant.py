@@ -10,7 +10,7 @@ from weft.api.client.flow import run_async
 from weft.api.placement import JobPlaced
 from weft.model.errors import WeftError, WorkerReset
 from weft.testing.cluster import Cluster, question
-from weft.testing.coordinator_machine import PLACE
+from weft.testing.coordinator_machine import HOSTNAME
 from weft.testing.lender_machine import SimulatedMachine
 from weft.testing.network import SimulatedHttp
 
@@ -27,7 +27,7 @@ class Tenant:
         self.reset_count = 0
         self._cluster = cluster
         self._process = cluster.program(name)
-        self._http = SimulatedHttp(cluster.network, self._process, PLACE)
+        self._http = SimulatedHttp(cluster.network, self._process, HOSTNAME)
         self._hurried = False
 
     def run(self, hold_s: float, **needs: Any) -> None:

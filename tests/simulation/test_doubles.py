@@ -13,7 +13,7 @@ from weft.model.grant import Grant, grant_key, mint
 from weft.model.ids import ClusterId, Generation, RegionId
 from weft.testing import Cluster, Fault, LenderDouble, Process, ProcessClock, SimulatedLoop, Weather
 from weft.testing.cluster import questions
-from weft.testing.coordinator_machine import PLACE
+from weft.testing.coordinator_machine import HOSTNAME
 from weft.testing.loop import StuckError
 
 
@@ -120,7 +120,7 @@ def test_unacknowledged_write_may_survive_power_loss() -> None:
 def test_lost_answer_does_not_undo_request() -> None:
     cluster = running_cluster(agents=1)
     program = cluster.program("p")
-    cluster.network.cut(PLACE, "p", both=False)
+    cluster.network.cut(HOSTNAME, "p", both=False)
     with pytest.raises((TimedOut, Unreachable)):
         cluster.do(program, cluster.ask(program, questions.plan_region("r", 4 << 20, timeout_s=30)))
     cluster.network.heal_all()
@@ -151,7 +151,7 @@ def test_killed_process_sends_nothing() -> None:
     begun = next(index for index, line in enumerate(lines) if line.endswith("from here on"))
     assert not any(" n0 > " in line for line in lines[begun:])
     with pytest.raises(Unreachable):
-        cluster.do(cluster.program("p"), cluster.network.send(process, PLACE, health_request(), 1.0))
+        cluster.do(cluster.program("p"), cluster.network.send(process, HOSTNAME, health_request(), 1.0))
     cluster.close()
 
 
@@ -161,7 +161,7 @@ def test_power_loss_leaves_connections_open() -> None:
         program = cluster.program("p")
         cluster.host.disk.sync_s = 100.0
         request = Request(method="POST", target="/regions", headers={}, body=b'{"name": "r", "size_bytes": 4096}')
-        asked = program.spawn(cluster.network.send(program, PLACE, request, 3.0))
+        asked = program.spawn(cluster.network.send(program, HOSTNAME, request, 3.0))
         cluster.loop.run_for(0.5)
         cluster.host.kill(silently=silently)
         cluster.loop.run_for(5)

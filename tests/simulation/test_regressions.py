@@ -26,7 +26,7 @@ from weft.model.region import RegionState
 from weft.model.stripes import STRIPE_BYTES
 from weft.testing import Cluster
 from weft.testing.cluster import question, questions
-from weft.testing.coordinator_machine import PLACE
+from weft.testing.coordinator_machine import HOSTNAME
 from weft.testing.layer_machines import WitnessMachine
 
 
@@ -90,7 +90,7 @@ def test_heartbeat_during_slow_sweep_keeps_node_online() -> None:
     assert cluster.loop.run_until(lambda: len(cluster.online()) == 8, 30)
     silent = {"n1", "n2"}
     for name in silent:
-        cluster.network.cut(name, PLACE)
+        cluster.network.cut(name, HOSTNAME)
     cluster.loop.run_for(28)
     for machine in _witnesses(cluster):
         machine.sync_s = 4.0
@@ -98,7 +98,7 @@ def test_heartbeat_during_slow_sweep_keeps_node_online() -> None:
     assert cluster.loop.run_until(lambda: bool(_offline(cluster) & silent), 20)
     assert cluster.host.coordinator is not None
     (returned,) = silent - _offline(cluster)
-    cluster.network.heal(returned, PLACE)
+    cluster.network.heal(returned, HOSTNAME)
     cluster.host.coordinator._beats.notice(NodeId(returned))
     cluster.loop.run_for(20)
     lost = [row for row in cluster.host.rows() if b"NodeLost" in row.body and returned.encode() in row.body]
@@ -109,25 +109,27 @@ def test_heartbeat_during_slow_sweep_keeps_node_online() -> None:
 def test_batch_without_quorum_is_shipped_again_after_restart() -> None:
     cluster = ObservedCluster(1, agents=2, layered=True)
     cluster.start()
-    places, judge = cluster.places, Judge(cluster)
-    assert places is not None
+    layer_machines, judge = cluster.layer_machines, Judge(cluster)
+    assert layer_machines is not None
     assert cluster.loop.run_until(lambda: len(cluster.online()) == 2, 30)
     cluster.loop.run_for(3)
-    places.primary.kill()
-    places.emergency.kill()
-    for validator in places.validators[1:]:
+    layer_machines.primary.kill()
+    layer_machines.emergency.kill()
+    for validator in layer_machines.validators[1:]:
         validator.sync_s = 60.0
     for name in ("n0", "n1"):
         cluster.machines[name].kill()
         cluster.machines[name].start()
     cluster.loop.run_for(12)
-    for validator in places.validators[1:]:
+    for validator in layer_machines.validators[1:]:
         validator.kill()
         validator.mend()
         validator.start()
     judge.look()
     commitments = [judge.commitment_of(batch.position) for batch in judge.batches]
-    without_quorum = [one for one in commitments if places.validators[0].keeps(one) and not places.keeps(one)]
+    without_quorum = [
+        one for one in commitments if layer_machines.validators[0].keeps(one) and not layer_machines.keeps(one)
+    ]
     cluster.host.kill()
     cluster.host.start()
     cluster.loop.run_for(20)
@@ -137,7 +139,7 @@ def test_batch_without_quorum_is_shipped_again_after_restart() -> None:
     assert coordinator.availability is not None
     shipped = coordinator.availability.state.now.available
     commitments = [judge.commitment_of(batch.position) for batch in judge.batches]
-    kept = [places.keeps(one) for one in commitments[:shipped]]
+    kept = [layer_machines.keeps(one) for one in commitments[:shipped]]
     cluster.close()
     assert without_quorum
     assert all(kept)
@@ -179,8 +181,8 @@ def _incarnation(cluster: Cluster, name: str) -> int | None:
 
 
 def _witnesses(cluster: Cluster) -> list[WitnessMachine]:
-    assert cluster.places is not None
-    return [machine for machine in cluster.places.machines if isinstance(machine, WitnessMachine)]
+    assert cluster.layer_machines is not None
+    return [machine for machine in cluster.layer_machines.machines if isinstance(machine, WitnessMachine)]
 
 
 class GatedJournal(MemoryJournal):
@@ -266,14 +268,14 @@ def test_surplus_replica_stays_only_while_every_holder_is_offline(returning: str
     assert simulation._extent_unrest(state) == "extents of region r are being moved"
 
     for name in (source, target):
-        cluster.network.cut(name, PLACE)
+        cluster.network.cut(name, HOSTNAME)
     cluster.loop.run_for(120)
     assert _offline(cluster) == {source, target}
     assert holders() == [source, target]
     assert simulation._extent_unrest(state) is None
 
     returned = source if returning == "source" else target
-    cluster.network.heal(returned, PLACE)
+    cluster.network.heal(returned, HOSTNAME)
     assert cluster.loop.run_until(lambda: holders() == [returned], 60)
     assert [region.lost_extents for region in state.regions.values()] == [()]
     cluster.close()
@@ -310,13 +312,13 @@ def test_grant_waits_for_lender_that_is_heard_again_while_replicas_are_dropped(m
     cluster.loop.run_for(5)
     cluster.do(program, cluster.ask(program, questions.attach("r", "exclusive", "p")))
     floors_before = dict(cluster.observer.floors_promised)
-    cluster.network.cut("n0", PLACE)
+    cluster.network.cut("n0", HOSTNAME)
     assert cluster.loop.run_until(lambda: "n0" in coordinator._beats.silent(), 30)
     drop_unequal = AttachmentHandlers._drop_unequal
 
     async def drop_and_hear(handlers: AttachmentHandlers, name: RegionName) -> None:
         await drop_unequal(handlers, name)
-        cluster.network.heal("n0", PLACE)
+        cluster.network.heal("n0", HOSTNAME)
         coordinator._beats.notice(NodeId("n0"))
 
     monkeypatch.setattr(AttachmentHandlers, "_drop_unequal", drop_and_hear)

@@ -12,7 +12,7 @@ from weft.api.client.client import AsyncClient
 from weft.api.events import EventInfo
 from weft.model.errors import WeftError
 from weft.testing.cluster import Cluster
-from weft.testing.coordinator_machine import PLACE
+from weft.testing.coordinator_machine import HOSTNAME
 from weft.testing.network import SimulatedHttp
 from weft.testing.process import Process
 
@@ -61,8 +61,8 @@ class Watcher:
             process.kill()
 
     async def _watch(self, process: Process) -> None:
-        http = SimulatedHttp(self._cluster.network, process, PLACE)
-        client = AsyncClient(PLACE, token="", timeout=_TIMEOUT_S, http=http, clock=process.clock, chance=process.rng)
+        http = SimulatedHttp(self._cluster.network, process, HOSTNAME)
+        client = AsyncClient(HOSTNAME, token="", timeout=_TIMEOUT_S, http=http, clock=process.clock, chance=process.rng)
         while True:
             try:
                 async for event in client.events(self._since):

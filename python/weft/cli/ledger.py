@@ -19,7 +19,7 @@ from weft.runtime.command_failed import CommandFailed
 _PAGE = 1_000
 
 
-def _place_options(command: Callable[..., None]) -> Callable[..., None]:
+def _location_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options that say where the log is. They reach the coordinator's program under the same names."""
     data_dir = click.option(
         "--data-dir",
@@ -178,7 +178,7 @@ def _pending_table(lines: list[Any]) -> Table:
     metavar="SOURCE",
     help="A layer name, a comma-separated list, `layers` for all configured layers, or `journal`.",
 )
-@_place_options
+@_location_options
 @click.option("--cluster", metavar="ID", help="The cluster's id or an id prefix, if the layers hold several clusters.")
 @click.option(
     "--publisher",
@@ -193,67 +193,67 @@ def _pending_table(lines: list[Any]) -> Table:
     is_flag=True,
     help="Discard acknowledged batches that are missing or damaged; a copy of the old data is kept.",
 )
-def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) -> None:
+def rebuild(source: str, *, only_lists: bool, force: bool, **location: str | None) -> None:
     """Rebuild this machine's journal and snapshots from the data availability layers, or repair the journal.
 
     Stop the coordinator first. Fails if the log lacks a batch that this machine recorded as acknowledged. The old data
     is kept under another name. Prints the final position and state digest.
     """
     work = ["--list-logs" if only_lists else "--rebuild-from", source]
-    _run_offline([*work, "--force"] if force else work, place)
+    _run_offline([*work, "--force"] if force else work, location)
 
 
 @ledger.command()
-@_place_options
-def begin(**place: str | None) -> None:
+@_location_options
+def begin(**location: str | None) -> None:
     """Start a new, empty log; any existing log is kept, but no longer used. Stop the coordinator first.
 
     A coordinator without a journal restores the log from its data availability layers. This command starts a new
     cluster instead. The old journal is renamed, and the old log stays in the layers.
     """
-    _run_offline(["--begin-log"], place)
+    _run_offline(["--begin-log"], location)
 
 
 @ledger.command()
-@_place_options
-def branches(**place: str | None) -> None:
+@_location_options
+def branches(**location: str | None) -> None:
     """List the branches of a forked log. Stop the coordinator first.
 
     A log forks when a coordinator continues an older copy while the layer with the newer part is down.
     """
-    _run_offline(["--list-branches"], place)
+    _run_offline(["--list-branches"], location)
 
 
 @ledger.command()
 @click.argument("branch")
-@_place_options
+@_location_options
 @click.option("--cluster", metavar="ID", help="The cluster's id or an id prefix, if the layers hold several clusters.")
-def choose(branch: str, **place: str | None) -> None:
+def choose(branch: str, **location: str | None) -> None:
     """Resolve a fork by making BRANCH the authoritative log. Stop the coordinator first. Nothing is deleted.
 
     `weft ledger branches` lists the branches; an id prefix is enough. The others are kept in the data directory and can
     be chosen later.
     """
-    _run_offline(["--choose-branch", branch], place)
+    _run_offline(["--choose-branch", branch], location)
 
 
 @ledger.command()
-@_place_options
+@_location_options
 @click.option(
     "--force", is_flag=True, help="Also accept batches that this secret has not signed, as after it was replaced."
 )
-def authenticate(*, force: bool, **place: str | None) -> None:
+def authenticate(*, force: bool, **location: str | None) -> None:
     """Accept the journal as it is, and sign it with this secret from now on.
 
     Run it with --force after you have replaced the secret without a rotation.
     With SQLite, stop the coordinator first; with NATS or PostgreSQL, they may keep running.
     """
-    _run_offline(["--authenticate", "--force"] if force else ["--authenticate"], place)
+    _run_offline(["--authenticate", "--force"] if force else ["--authenticate"], location)
 
 
-def _run_offline(work: list[str], place: Mapping[str, str | None]) -> None:
+def _run_offline(work: list[str], location: Mapping[str, str | None]) -> None:
     """Replace this process by the coordinator's program, which does the work and ends."""
-    given = {f"--{name.replace('_', '-')}": value for name, value in place.items() if value is not None}
+    given = {f"--{name.replace('_', '-')}": value for name, value in location.items() if value is not None}
     exec_module("weft.coordinator", [*work, *chain.from_iterable(given.items())])
 
 

@@ -288,8 +288,8 @@ def _state(status: str) -> Text:
 def _table(headings: Sequence[str], rows: list[list[Text]], columns: int) -> Table:
     """A heading that begins with `>` aligns right. Only those with `~` are cut to fit, so numbers keep their units."""
     names = [heading.lstrip(">~") for heading in headings]
-    widths = [max([len(name), *(row[place].cell_len for row in rows)]) for place, name in enumerate(names)]
-    cut = [place for place, heading in enumerate(headings) if heading.startswith("~")]
+    widths = [max([len(name), *(row[index].cell_len for row in rows)]) for index, name in enumerate(names)]
+    cut = [index for index, heading in enumerate(headings) if heading.startswith("~")]
     for _ in range(sum(widths) + _GAP * (len(widths) - 1) - columns):
         widest = max(cut, key=widths.__getitem__)
         widths[widest] = max(1, widths[widest] - 1)
@@ -297,7 +297,7 @@ def _table(headings: Sequence[str], rows: list[list[Text]], columns: int) -> Tab
     for heading, name in zip(headings, names, strict=True):
         table.add_column(name, justify="right" if heading.startswith(">") else "left", no_wrap=True)
     for row in rows:
-        for place in cut:
-            row[place].truncate(widths[place], overflow="ellipsis")
+        for index in cut:
+            row[index].truncate(widths[index], overflow="ellipsis")
         table.add_row(*row)
     return table

@@ -62,34 +62,34 @@ class TransferBenchmark:
         """Move `size_bytes` repeatedly, at successive places of the extent. Raises `ObjectCorrupt` for wrong bytes."""
         rounds = max(_ROUNDS_MIN, min(_ROUNDS_MAX, _BYTES_PER_SIZE // size_bytes))
         warm = rounds // 10 + 1
-        places = min(rounds, len(self._content) // size_bytes)
+        slots = min(rounds, len(self._content) // size_bytes)
         took = []
         if operation == "read":
-            self._fill(size_bytes, places)
+            self._fill(size_bytes, slots)
             seen = bytearray(size_bytes)
             before = self._peer.moved_bytes
             for index in range(rounds + warm):
-                place = index % places
+                slot = index % slots
                 started = time.perf_counter_ns()
-                self._peer.read_now(self._extent, seen, offset=place * size_bytes)
+                self._peer.read_now(self._extent, seen, offset=slot * size_bytes)
                 took.append(time.perf_counter_ns() - started)
-                self._check(seen, place)
-                if places == 1:
+                self._check(seen, slot)
+                if slots == 1:
                     seen[:] = bytes(size_bytes)
             carriers = self._carriers(before)
         else:
             before = self._peer.moved_bytes
             for index in range(rounds + warm):
-                place = index % places
-                part = self._part(size_bytes, place)
+                slot = index % slots
+                part = self._part(size_bytes, slot)
                 started = time.perf_counter_ns()
-                self._peer.write_now(self._extent, part, offset=place * size_bytes)
+                self._peer.write_now(self._extent, part, offset=slot * size_bytes)
                 took.append(time.perf_counter_ns() - started)
             carriers = self._carriers(before)
             seen = bytearray(size_bytes)
-            for place in range(places):
-                self._peer.read_now(self._extent, seen, offset=place * size_bytes)
-                self._check(seen, place)
+            for slot in range(slots):
+                self._peer.read_now(self._extent, seen, offset=slot * size_bytes)
+                self._check(seen, slot)
             self._clear()
         timed = sorted(took[warm:])
         p50 = timed[len(timed) // 2]
@@ -108,21 +108,21 @@ class TransferBenchmark:
         moved = [name for name, count in self._peer.moved_bytes.items() if count > before.get(name, 0)]
         return ", ".join(format_transport(name, tls=uses_tls()) for name in moved)
 
-    def _fill(self, size_bytes: int, places: int) -> None:
-        for place in range(places):
-            self._peer.write_now(self._extent, self._part(size_bytes, place), offset=place * size_bytes)
+    def _fill(self, size_bytes: int, slots: int) -> None:
+        for slot in range(slots):
+            self._peer.write_now(self._extent, self._part(size_bytes, slot), offset=slot * size_bytes)
 
     def _clear(self) -> None:
         """Clear the extent. Otherwise the next size's check could find bytes that this one wrote."""
         self._peer.write_now(self._extent, bytes(len(self._content)))
 
-    def _part(self, size_bytes: int, place: int) -> memoryview:
-        return self._content[place * size_bytes : (place + 1) * size_bytes]
+    def _part(self, size_bytes: int, slot: int) -> memoryview:
+        return self._content[slot * size_bytes : (slot + 1) * size_bytes]
 
-    def _check(self, seen: bytearray, place: int) -> None:
+    def _check(self, seen: bytearray, slot: int) -> None:
         # A bytearray is compared as a whole. Two memoryviews are compared item by item, which takes ten times as long.
-        if seen != self._part(len(seen), place):
-            raise ObjectCorrupt(f"{len(seen)} bytes at offset {place} differ from what was written there")
+        if seen != self._part(len(seen), slot):
+            raise ObjectCorrupt(f"{len(seen)} bytes at offset {slot} differ from what was written there")
 
 
 def measure_transfers(cluster: Cluster, node_id: str) -> Iterator[Measurement]:

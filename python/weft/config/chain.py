@@ -95,8 +95,8 @@ def format_member(key: str, host: str, port: int, engine_port: int) -> str:
 
 def parse_member(text: str) -> ChainMember:
     """Parse KEY@HOST[:PORT][,ENGINE_PORT]. Raises `Misconfigured`."""
-    key, _, place = clean(text).partition("@")
-    host, _, engine_port = place.partition(",")
+    key, _, location = clean(text).partition("@")
+    host, _, engine_port = location.partition(",")
     try:
         address = f"http://{host}"
         address += f":{COORDINATOR_PORT}" if urlsplit(address).port is None else ""

@@ -38,7 +38,7 @@ from weft.config.values import choice_of, count_of, is_set
 from weft.model.constants import COORDINATOR_HOST, COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 from weft.model.grant import http_token
-from weft.model.journal_address import JournalPlace, parse_journal
+from weft.model.journal_address import JournalLocation, parse_journal
 from weft.model.keyring import Keyring
 
 CLUSTER_NAME: Final = "weft"
@@ -92,7 +92,7 @@ class CoordinatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     host: str
     port: int
     data_dir: Path
-    journal: JournalPlace
+    journal: JournalLocation
     advertise: str | None
     term_lease_ms: int | None
     keyring: Keyring
@@ -124,9 +124,9 @@ def read_coordinator_settings(
     Creates the data directory and the secret if they are missing. Raises `Misconfigured`.
     """
     if journal is not None:
-        place = parse_journal(text_of({"--journal": journal}, "--journal"), "--journal")
+        location = parse_journal(text_of({"--journal": journal}, "--journal"), "--journal")
     else:
-        place = parse_journal(text_of(env, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
+        location = parse_journal(text_of(env, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
     env_host, env_port = listen_address(env)
     bind_host = host or env_host or COORDINATOR_HOST
     bind_port = parse_port(str(port), "--port") if port is not None else env_port
@@ -150,7 +150,7 @@ def read_coordinator_settings(
         host=bind_host,
         port=COORDINATOR_PORT if bind_port is None else bind_port,
         data_dir=make_directory(directory),
-        journal=place,
+        journal=location,
         is_journal_given=journal is not None or bool(text_of(env, "WEFT_JOURNAL")),
         advertise=_advertised(env, advertise),
         term_lease_ms=_given(env, "WEFT_TERM_LEASE_MS"),

@@ -247,11 +247,11 @@ async def _open_log(
     settings: CoordinatorSettings, layers: Mapping[Role, Layer], key: SigningKey, clock: SystemClock, log: Log
 ) -> LogStorage:
     """Open the journal, after restoring what it lacks from the layers."""
-    place = settings.journal
-    shared = await open_shared_journal(place) if place.is_shared else None
-    acknowledged = None if shared is None else AcknowledgedTail(settings.data_dir, place)
+    location = settings.journal
+    shared = await open_shared_journal(location) if location.is_shared else None
+    acknowledged = None if shared is None else AcknowledgedTail(settings.data_dir, location)
     for warning in getattr(shared, "warnings", ()):
-        log.warning(warning, journal=place.shown)
+        log.warning(warning, journal=location.shown)
     try:
         await recover_log(settings, shared, list(layers.values()), _snapshots(settings, key), key, clock, log)
         if shared is not None and acknowledged is not None:
@@ -260,7 +260,7 @@ async def _open_log(
         if shared is not None:
             await shared.close()
         raise
-    journal = shared or await open_journal(place, settings.data_dir)
+    journal = shared or await open_journal(location, settings.data_dir)
     return LogStorage(journal=journal, shared=shared, acknowledged=acknowledged, snapshots=_snapshots(settings, key))
 
 

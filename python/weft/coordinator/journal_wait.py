@@ -5,7 +5,7 @@ from typing import Final
 
 from weft.ledger.journal import open_shared_journal
 from weft.model.errors import JournalFailed
-from weft.model.journal_address import JournalPlace
+from weft.model.journal_address import JournalLocation
 from weft.runtime.telemetry import Log
 
 _PAUSE_S: Final = 1.0
@@ -13,13 +13,13 @@ _REFUSED_STATES: Final = ("28", "3D")
 """PostgreSQL's classes of errors for a wrong login and an unknown database. Waiting fixes neither."""
 
 
-async def await_journal(place: JournalPlace, wait_s: int, log: Log) -> None:
+async def await_journal(location: JournalLocation, wait_s: int, log: Log) -> None:
     """Return when the server accepts a connection, or at the deadline. The real start then reports any error."""
     now_s = asyncio.get_running_loop().time
     ends_s, reason = now_s() + wait_s, ""
     while now_s() < ends_s:
         try:
-            return await (await open_shared_journal(place)).close()
+            return await (await open_shared_journal(location)).close()
         except JournalFailed as error:
             if type(error) is not JournalFailed or _is_refusal(error):
                 raise

@@ -12,11 +12,11 @@ from weft.model.journal_address import parse_journal
 def main() -> int:
     """Print why this Python cannot run a coordinator with these variables; returns the exit status."""
     try:
-        place = parse_journal(text_of(os.environ, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
-        place.require_monitors()
+        location = parse_journal(text_of(os.environ, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
+        location.require_monitors()
         import_module("weft.coordinator.__main__")
-        if place.is_shared:
-            import_module(f"weft.ledger.journal.{place.kind}")
+        if location.is_shared:
+            import_module(f"weft.ledger.journal.{location.kind}")
     except ImportError as error:
         sys.stdout.write(f"it lacks the module {error.name}; install Weft with the same extras as before\n")
     except WeftError as error:

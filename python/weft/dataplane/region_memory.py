@@ -428,9 +428,9 @@ class RegionMemory(Closeable):
         """The changed pages of a private mapping, if they may have to leave this machine's memory."""
         return self._open_window().private_pages()
 
-    def become_place(self, pages: PrivatePages) -> None:
+    def store_pages_of(self, pages: PrivatePages) -> None:
         """Keep changed pages of another mapping from now on. Nothing else may use this one, and it must stay open."""
-        self._open_window().become_place(pages)
+        self._open_window().store_pages_of(pages)
 
     def discard_at_end(self) -> None:
         """Do not store what is here when the program ends: nothing will read it."""

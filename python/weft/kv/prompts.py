@@ -17,20 +17,20 @@ class RecentPrompts:
     """The keys of recent look-ups. Threads may share it."""
 
     def __init__(self) -> None:
-        self._places = OrderedDict[str, tuple[Sequence[str], int]]()
+        self._positions = OrderedDict[str, tuple[Sequence[str], int]]()
         self._lock = threading.Lock()
 
     def remember(self, keys: Sequence[str]) -> None:
         """Note the keys of one prompt, in order."""
         with self._lock:
             for index, key in enumerate(keys):
-                self._places[key] = keys, index
-                self._places.move_to_end(key)
-            while len(self._places) > _KEYS_MAX:
-                self._places.popitem(last=False)
+                self._positions[key] = keys, index
+                self._positions.move_to_end(key)
+            while len(self._positions) > _KEYS_MAX:
+                self._positions.popitem(last=False)
 
     def before(self, batch: Sequence[str]) -> Sequence[str]:
         """The keys that precede a batch in its prompt, if that was looked up lately."""
         with self._lock:
-            keys, index = self._places.get(batch[0], ((), 0)) if batch else ((), 0)
+            keys, index = self._positions.get(batch[0], ((), 0)) if batch else ((), 0)
         return keys[:index]

@@ -48,9 +48,9 @@ def check_existing_cluster(env: Mapping[str, str], directory: Path, flag: str, *
     check_required_variables(env, directory)
     if is_member(env, directory):
         return
-    place = parse_journal(config.text_of(env, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
-    trace = f"{place.kind}-{place.name}.tail" if place.is_shared else "journal.sqlite"
-    if place.kind is not JournalKind.MEMORY and not (directory / trace).exists():
+    location = parse_journal(config.text_of(env, "WEFT_JOURNAL") or "sqlite", "WEFT_JOURNAL")
+    trace = f"{location.kind}-{location.name}.tail" if location.is_shared else "journal.sqlite"
+    if location.kind is not JournalKind.MEMORY and not (directory / trace).exists():
         raise CommandFailed(
             f"{directory} has no {trace}, so this could create a new cluster; set WEFT_JOURNAL as at the last start, "
             f"or restore that file; otherwise run `weft up` without {flag}"

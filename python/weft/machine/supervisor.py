@@ -164,10 +164,10 @@ class Supervisor:
                 self._watch(part.name)
                 await _is_ready(added, stopped)
                 return
-            place = self._place(part.name)
-            old = self._children[place]
+            index = self._index_of(part.name)
+            old = self._children[index]
             if part.replacing is None:
-                await self._stop_and_replace(place, part, stopped)
+                await self._stop_and_replace(index, part, stopped)
                 return
             new = await self._start(part, part.replacing)
             try:
@@ -178,16 +178,16 @@ class Supervisor:
                     await new.end()
                 if old.process.returncode is None:
                     raise CommandFailed(f"{error.message} (the previous {part.name} continues)") from error
-                self._children[place] = new  # If it still runs, it has the memory.
+                self._children[index] = new  # If it still runs, it has the memory.
                 raise
-            self._children[place] = new
+            self._children[index] = new
 
     async def remove(self, name: str) -> None:
         """End a part, if there is one of this name, and do not start it again."""
         async with self._changing:
             if (keeper := self._keepers.pop(name, None)) is not None:
                 keeper.cancel()
-                await self._children.pop(self._place(name)).end()
+                await self._children.pop(self._index_of(name)).end()
 
     def is_running(self, name: str) -> bool:
         """Whether the part of this name has a process that became ready."""
@@ -195,24 +195,24 @@ class Supervisor:
             one.part.name == name and one.ready.is_set() and one.process.returncode is None for one in self._children
         )
 
-    async def _stop_and_replace(self, place: int, part: Part, stopped: "asyncio.Task[bool]") -> None:
+    async def _stop_and_replace(self, index: int, part: Part, stopped: "asyncio.Task[bool]") -> None:
         """For a part that cannot run twice. If the new process exits, the previous version is started again."""
-        old = self._children[place]
+        old = self._children[index]
         await old.end()
-        new = self._children[place] = await self._start(part)
+        new = self._children[index] = await self._start(part)
         try:
             await _is_ready(new, stopped)
         except CommandFailed as error:
             if new.process.returncode is None or part == old.part:
                 raise
-            self._children[place] = await self._start(old.part)
+            self._children[index] = await self._start(old.part)
             try:
-                await _is_ready(self._children[place], stopped)
+                await _is_ready(self._children[index], stopped)
             except CommandFailed as again:
                 raise CommandFailed(f"{error.message}; with the previous version, {again.message}") from again
             raise CommandFailed(f"{error.message} (the previous {part.name} was started again)") from error
 
-    def _place(self, name: str) -> int:
+    def _index_of(self, name: str) -> int:
         return [child.part.name for child in self._children].index(name)
 
     def _watch(self, name: str) -> None:
@@ -241,7 +241,7 @@ class Supervisor:
         clock, children = asyncio.get_running_loop().time, self._children
         pause_s, began_s = _PAUSE_FIRST_S, clock()
         while True:
-            child = children[self._place(name)]
+            child = children[self._index_of(name)]
             status = await child.ended()
             async with self._changing:
                 if child not in children:
@@ -254,7 +254,7 @@ class Supervisor:
             try:
                 async with self._changing:
                     if child in children:
-                        children[self._place(name)] = await self._start(child.part)
+                        children[self._index_of(name)] = await self._start(child.part)
             except OSError as error:
                 # The machine may be out of memory or processes just now. The next round tries again.
                 self._write(f"weft up: {name} could not be started: {error.strerror}\n".encode())

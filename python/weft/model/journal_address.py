@@ -27,7 +27,7 @@ SHARED_KINDS = frozenset({JournalKind.NATS, JournalKind.POSTGRES})
 """The backends that several coordinators can share: one writes, the others follow."""
 
 
-class JournalPlace(msgspec.Struct, frozen=True, kw_only=True):
+class JournalLocation(msgspec.Struct, frozen=True, kw_only=True):
     """A backend, and where in it the journal is.
 
     `servers` are addresses for the backend's client and may contain a password. Messages show only `shown`. `name` is
@@ -58,7 +58,7 @@ class JournalPlace(msgspec.Struct, frozen=True, kw_only=True):
             )
 
 
-def parse_journal(text: str, variable: str) -> JournalPlace:
+def parse_journal(text: str, variable: str) -> JournalLocation:
     """Parse the location of a journal.
 
         memory · sqlite
@@ -78,7 +78,7 @@ def parse_journal(text: str, variable: str) -> JournalPlace:
     if "@" in parts.path + parts.query + parts.fragment:
         raise Misconfigured(f"{variable} has an @ after the address of the server{_ENCODE}", variable=variable)
     if not parts.scheme and parts.path in (JournalKind.MEMORY, JournalKind.SQLITE):
-        return JournalPlace(kind=JournalKind(parts.path), shown=parts.path)
+        return JournalLocation(kind=JournalKind(parts.path), shown=parts.path)
     if parts.scheme in ("nats", "tls"):
         return _parse_nats(parts, variable)
     if parts.scheme in ("postgres", "postgresql"):
@@ -90,7 +90,7 @@ def parse_journal(text: str, variable: str) -> JournalPlace:
     )
 
 
-def _parse_nats(parts: SplitResult, variable: str) -> JournalPlace:
+def _parse_nats(parts: SplitResult, variable: str) -> JournalLocation:
     login, at, hosts = parts.netloc.rpartition("@")
     addresses = [host.strip() for host in hosts.split(",")]
     if not all(addresses):
@@ -104,7 +104,7 @@ def _parse_nats(parts: SplitResult, variable: str) -> JournalPlace:
     monitors = [one.strip() for one in query.get("monitor", "").split(",") if one.strip()]
     for monitor in monitors:
         _check_server(monitor.rpartition("://")[2], variable)
-    return JournalPlace(
+    return JournalLocation(
         kind=JournalKind.NATS,
         servers=tuple(f"{parts.scheme}://{login}{at}{address}" for address in addresses),
         name=_read_name(parts.path.strip("/") or "weft", variable),
@@ -115,7 +115,7 @@ def _parse_nats(parts: SplitResult, variable: str) -> JournalPlace:
     )
 
 
-def _parse_postgres(parts: SplitResult, variable: str) -> JournalPlace:
+def _parse_postgres(parts: SplitResult, variable: str) -> JournalLocation:
     login, at, host = parts.netloc.rpartition("@")
     hosts = [one.strip() for one in host.split(",")]
     if not all(hosts) or not parts.path.strip("/"):
@@ -125,7 +125,9 @@ def _parse_postgres(parts: SplitResult, variable: str) -> JournalPlace:
     fields = dict(parse_qsl(parts.query))
     name = _read_name(fields.pop("schema", "weft"), variable)
     servers = tuple(urlunsplit(("postgresql", f"{login}{at}{one}", parts.path, urlencode(fields), "")) for one in hosts)
-    return JournalPlace(kind=JournalKind.POSTGRES, servers=servers, name=name, shown=f"postgres://{host}{parts.path}")
+    return JournalLocation(
+        kind=JournalKind.POSTGRES, servers=servers, name=name, shown=f"postgres://{host}{parts.path}"
+    )
 
 
 def _check_server(address: str, variable: str) -> None:

@@ -47,9 +47,9 @@ class Counter:
             seen = self.values.get(labels, 0)
         self.values[labels] = seen + amount
 
-    def forget(self, place: int, label: str) -> None:
-        """Remove all series whose label at index `place` has this value, because the thing it names is gone."""
-        self.values = {labels: count for labels, count in self.values.items() if labels[place] != label}
+    def forget(self, index: int, label: str) -> None:
+        """Remove all series whose label at index `index` has this value, because the thing it names is gone."""
+        self.values = {labels: count for labels, count in self.values.items() if labels[index] != label}
 
     def family(self) -> Family:
         """Its samples."""
@@ -211,5 +211,5 @@ class LogBridge(logging.Handler):
         if record.levelno >= logging.ERROR:
             self._log.error(record.getMessage(), error, logger=record.name)
         else:
-            place = f"{record.pathname}:{record.lineno}"
-            self._log.limited_warning(record.getMessage(), counted_as=place, logger=record.name)
+            index = f"{record.pathname}:{record.lineno}"
+            self._log.limited_warning(record.getMessage(), counted_as=index, logger=record.name)

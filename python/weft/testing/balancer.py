@@ -6,7 +6,7 @@ It checks them once a second, so for a while it may use one that has ended or is
 from collections.abc import Sequence
 from typing import Final
 
-from weft.testing.coordinator_machine import PLACE, Host
+from weft.testing.coordinator_machine import HOSTNAME, Host
 from weft.testing.loop import SimulatedLoop
 
 _CHECK_S: Final = 1.0
@@ -23,14 +23,14 @@ class Balancer:
 
     def route(self, target: str) -> str:
         """The coordinator that currently receives the requests for an address."""
-        if target != PLACE:
+        if target != HOSTNAME:
             return target
         if self._loop.time() >= self._due_s:
             self._due_s = self._loop.time() + _CHECK_S
             ready = [host for host in self._hosts if _is_ready(host)]
             if ready and self._chosen not in ready:
                 self._chosen = ready[0]
-        return self._chosen.place
+        return self._chosen.hostname
 
 
 def _is_ready(host: Host) -> bool:

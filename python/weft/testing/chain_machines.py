@@ -58,7 +58,7 @@ class SimulatedChain:
     """The chain of `hosts`, whose disks are in `directory`. `lies` says how each member misbehaves now."""
 
     def __init__(self, hosts: Sequence[Host], network: Network, directory: Path) -> None:
-        self.chain = new_chain([f"http://{host.place}" for host in hosts])
+        self.chain = new_chain([f"http://{host.hostname}" for host in hosts])
         self.consensus = FakeNetwork(len(hosts), self._links)
         self.lies: dict[int, Lie] = {}
         self._hosts, self._network, self._directory = hosts, network, directory
@@ -88,7 +88,9 @@ class SimulatedChain:
         first, second = self._hosts[one], self._hosts[other]
         if any(host.process is None or host.process.paused for host in (first, second)):
             return False
-        return self._network.carries(first.place, second.place) and self._network.carries(second.place, first.place)
+        return self._network.carries(first.hostname, second.hostname) and self._network.carries(
+            second.hostname, first.hostname
+        )
 
     async def _open(self, number: int, process: Process, log: Log) -> ChainPorts:
         folder, key = self._folder(number), member_key(number)

@@ -29,9 +29,9 @@ from weft.model.stripes import STRIPE_BYTES
 from weft.testing.balancer import Balancer
 from weft.testing.chain_machines import SimulatedChain
 from weft.testing.clock import ProcessClock
-from weft.testing.coordinator_machine import PLACE, SECRET, Host
+from weft.testing.coordinator_machine import HOSTNAME, SECRET, Host
 from weft.testing.journal_server import JournalServer
-from weft.testing.layers import Places
+from weft.testing.layers import LayerMachines
 from weft.testing.lender import LenderDouble
 from weft.testing.lender_machine import SimulatedMachine
 from weft.testing.loop import SimulatedLoop
@@ -98,11 +98,11 @@ class Cluster:
             # Also when the cluster is never closed.
             self._remove_directory = weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
         self.server: JournalServer | None = None
-        self.places: Places | None = None
+        self.layer_machines: LayerMachines | None = None
         if paired:
             self.server = JournalServer(self.loop, self.network, self.trace.note, seed=str(seed))
         if layered and self._directory is not None:
-            self.places = Places(
+            self.layer_machines = LayerMachines(
                 self.loop,
                 self.network,
                 self.trace.note,
@@ -120,12 +120,13 @@ class Cluster:
                 on_memory=on_memory,
                 limits=limits or (Limits(snapshot_events=_SNAPSHOT_EVENTS) if self._directory else None),
                 cloud=cloud,
-                place=place,
+                hostname=hostname,
                 server=self.server,
-                places=self.places,
-                directory=self._directory / place if self._directory is not None else None,
+                layer_machines=self.layer_machines,
+                directory=self._directory / hostname if self._directory is not None else None,
             )
-            for place in [f"{PLACE}-{letter}" for letter in ascii_lowercase[: members or 2 * paired]] or [PLACE]
+            for hostname in [f"{HOSTNAME}-{letter}" for letter in ascii_lowercase[: members or 2 * paired]]
+            or [HOSTNAME]
         ]
         self.chain = SimulatedChain(self.hosts, self.network, self._directory) if self._directory and members else None
         self.balancer = Balancer(self.hosts, self.loop)
@@ -151,8 +152,8 @@ class Cluster:
         """Start the coordinators and the servers they need."""
         if self.server is not None:
             self.server.start()
-        if self.places is not None:
-            self.places.start()
+        if self.layer_machines is not None:
+            self.layer_machines.start()
         if self.chain is not None:
             self.program("engines").spawn(self.chain.consensus.run())
         for host in self.hosts:
@@ -178,8 +179,8 @@ class Cluster:
             machine.kill()
         for host in self.hosts:
             host.kill()
-        if self.places is not None:
-            self.places.close()
+        if self.layer_machines is not None:
+            self.layer_machines.close()
         if self.server is not None:
             self.server.kill()
         for program in self.programs:
@@ -197,7 +198,7 @@ class Cluster:
 
     async def ask[T](self, program: Process, flow: Flow[T]) -> T:
         """Run a client's flow in a program's process. Raises what the flow raises."""
-        http = SimulatedHttp(self.network, program, PLACE)
+        http = SimulatedHttp(self.network, program, HOSTNAME)
         return await run_async(flow, http, program.clock, program.rng)
 
     def do[T](self, program: Process, work: Coroutine[Any, Any, T]) -> T:

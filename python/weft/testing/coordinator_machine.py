@@ -29,12 +29,12 @@ from weft.testing.clock import ProcessClock
 from weft.testing.coordinators import make_coordinator
 from weft.testing.disk import Disk, DiskJournal, SimulatedJournal
 from weft.testing.journal_server import JournalServer, SharedDiskJournal
-from weft.testing.layers import POLICY, Places
+from weft.testing.layers import POLICY, LayerMachines
 from weft.testing.loop import SimulatedLoop
 from weft.testing.network import Network, SimulatedAnyHttp
 from weft.testing.process import Process
 
-PLACE: Final = "coordinator"
+HOSTNAME: Final = "coordinator"
 """The machine's name in the network."""
 REMARKS: Final = ("availability changed", "reconciled", "term begun", "an append failed")
 """Log messages that are counted, because a run without any of them proves little."""
@@ -45,9 +45,9 @@ class Host:
     """A coordinator's machine. `on_memory` keeps the journal in memory that, unlike a process's, survives a crash.
 
     `attend` is called with every coordinator that starts here, before it reads its log. With a `server`, the journal is
-    on that server and shared with other hosts. With `places`, the log also goes to availability layers. `directory` is
-    the part of this machine's disk with the cursors, the archive and the snapshots. `peers` are the other places
-    of a committee that signs receipts.
+    on that server and shared with other hosts. With `layer_machines`, the log also goes to availability layers.
+    `directory` is the part of this machine's disk with the cursors, the archive and the snapshots. `peers` are the
+    other hosts of a committee that signs receipts.
     """
 
     def __init__(
@@ -60,14 +60,14 @@ class Host:
         on_memory: bool = False,
         limits: Limits | None = None,
         cloud: bool = False,
-        place: str = PLACE,
+        hostname: str = HOSTNAME,
         server: JournalServer | None = None,
-        places: Places | None = None,
+        layer_machines: LayerMachines | None = None,
         directory: Path | None = None,
         peers: Sequence[str] = (),
     ) -> None:
         self.cloud = cloud
-        self.place = place
+        self.hostname = hostname
         self.attend: Callable[[Coordinator], None] = lambda _coordinator: None
         self.disk = Disk(random.Random(f"{seed} disk"))
         self.clock = ProcessClock(loop, started_s=1_000.0)
@@ -79,7 +79,7 @@ class Host:
         self.wanted = False
         self._loop, self._network, self._note, self._seed = loop, network, note, seed
         self._memory = MemoryJournal() if on_memory else None
-        self._server, self._places, self._directory = server, places, directory
+        self._server, self._layer_machines, self._directory = server, layer_machines, directory
         self._archives: list[Archive] = []
         self._journal: Journal | None = None
         self._limits = limits or Limits()
@@ -125,12 +125,12 @@ class Host:
         if isinstance(self._journal, SimulatedJournal):
             self._journal.sever()
         self._close_files(coordinator)
-        self._network.stop_serving(self.place)
+        self._network.stop_serving(self.hostname)
         process.kill(silently=silently)
         lost = self.disk.crash() if silently else 0
         # After a SIGKILL the kernel still writes what is in its cache.
         self.disk.synced_count = len(self.disk.rows)
-        self._note(f"{self.place} killed, {lost} batches lost")
+        self._note(f"{self.hostname} killed, {lost} batches lost")
 
     def _close_files(self, coordinator: Coordinator | None) -> None:
         """Close the files of a killed process, so that it no longer changes the disk."""
@@ -148,7 +148,7 @@ class Host:
             self.kill()
             return
         self._ready = False
-        self._network.stop_serving(self.place)
+        self._network.stop_serving(self.hostname)
         process.spawn(self._stop(process, coordinator), "stop")
 
     async def _stop(self, process: Process, coordinator: Coordinator) -> None:
@@ -156,7 +156,7 @@ class Host:
         await asyncio.sleep(0.05)
         if self._memory is None:
             await coordinator.stop()
-        self._note(f"{self.place} stopped")
+        self._note(f"{self.hostname} stopped")
         if self.process is process:
             self._archives.clear()
             self.process = self.coordinator = None
@@ -165,14 +165,16 @@ class Host:
 
     def _begin(self) -> None:
         self.lives += 1
-        process = Process(self._loop, self.place, seed=f"{self._seed} {self.place} {self.lives}", clock=self.clock)
+        process = Process(
+            self._loop, self.hostname, seed=f"{self._seed} {self.hostname} {self.lives}", clock=self.clock
+        )
         self.process = process
         if self.open_chain is not None:
-            process.spawn(self._live_as_member(process, self.open_chain), self.place)
+            process.spawn(self._live_as_member(process, self.open_chain), self.hostname)
             return
         self.coordinator = process.context.run(self._compose, process)
         self.attend(self.coordinator)
-        process.spawn(self._live(process, self.coordinator), self.place)
+        process.spawn(self._live(process, self.coordinator), self.hostname)
 
     async def _live_as_member(
         self, process: Process, open_chain: Callable[[Process, Log], Awaitable[ChainPorts]]
@@ -193,9 +195,9 @@ class Host:
             self._directory.mkdir(parents=True, exist_ok=True)
             key = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
             more |= {"snapshots": SnapshotFolder(self._directory / "snapshots", key), "directory": self._directory}
-            if self._places is not None:
-                more |= {"layers": self._places.open(process, self._directory), "availability": POLICY}
-                self._archives, self._places.archives = self._places.archives, []
+            if self._layer_machines is not None:
+                more |= {"layers": self._layer_machines.open(process, self._directory), "availability": POLICY}
+                self._archives, self._layer_machines.archives = self._layer_machines.archives, []
         if chain is not None:
             journal = chain.cached.journal
             more |= {"chain": chain, "snapshots": chain.cache.snapshots, "machine_key": chain.key.public.hex()}
@@ -208,11 +210,11 @@ class Host:
             process,
             self._log(),
             secret=SECRET,
-            name=f"{self.place}-{self.lives}",
+            name=f"{self.hostname}-{self.lives}",
             limits=self._limits,
             home=not self.cloud,
             shared=shared,
-            address=f"http://{self.place}",
+            address=f"http://{self.hostname}",
             **more,
         )
 
@@ -220,14 +222,14 @@ class Host:
         """Do the same as `__main__`: start, listen, and end when the writer or the sweep does."""
         try:
             await coordinator.start()
-            self._network.serve(self.place, process, coordinator.app)
+            self._network.serve(self.hostname, process, coordinator.app)
             self._ready = True
-            self._note(f"{self.place} serves, life {self.lives}")
+            self._note(f"{self.hostname} serves, life {self.lives}")
             await coordinator.failed()
         except WeftError as error:
             if self.process is not process or not self.wanted:
                 return
-            self._note(f"{self.place} ended: {error.code}")
+            self._note(f"{self.hostname} ended: {error.code}")
             self._loop.call_later(1.0, self._revive, process)
         except Exception as error:
             self.errors.append(f"the coordinator ended by {error!r}")

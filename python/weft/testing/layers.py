@@ -32,7 +32,7 @@ _LAYER_MS: Final = 5_000
 _NAMESPACE: Final = parse_namespace("00" * 19 + "73696d756c6174656400")
 
 
-class Places:
+class LayerMachines:
     """The machines of all layers, and the layer objects for each run of a coordinator."""
 
     def __init__(

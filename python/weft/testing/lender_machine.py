@@ -18,7 +18,7 @@ from weft.model.ids import NodeId
 from weft.model.object import ObjectHash
 from weft.runtime.engines.handoff_files import HandoffFile
 from weft.testing.clock import ProcessClock
-from weft.testing.coordinator_machine import PLACE, SECRET
+from weft.testing.coordinator_machine import HOSTNAME, SECRET
 from weft.testing.engines import Rack
 from weft.testing.lender import LenderDouble
 from weft.testing.loop import SimulatedLoop
@@ -145,7 +145,7 @@ class SimulatedMachine:
         node = Agent(
             self._settings(),
             token=None,
-            http=SimulatedHttp(self._network, process, PLACE),
+            http=SimulatedHttp(self._network, process, HOSTNAME),
             listen=self._listener(process),
             clock=self.clock,
             rng=process.rng,
@@ -236,7 +236,7 @@ class SimulatedMachine:
             port_first=PORT_FIRST,
             port_last=PORT_FIRST + _PORTS,
             cluster_name="weft",
-            url=f"http://{PLACE}",
+            url=f"http://{HOSTNAME}",
             hostname=self.name,
             cpu_count=4,
             memory_bytes=1 << 34,

@@ -93,13 +93,13 @@ class Network:
         self._cut: set[tuple[str, str]] = set()
         self._count = 0
 
-    def serve(self, place: str, process: Process, app: ASGIApp) -> None:
+    def serve(self, hostname: str, process: Process, app: ASGIApp) -> None:
         """Register a listening process."""
-        self._servers[place] = (process, app)
+        self._servers[hostname] = (process, app)
 
-    def stop_serving(self, place: str) -> None:
+    def stop_serving(self, hostname: str) -> None:
         """Remove the listener at an address."""
-        self._servers.pop(place, None)
+        self._servers.pop(hostname, None)
 
     def cut(self, source: str, target: str, *, both: bool = True) -> None:
         """Cut the link from one machine to another, by default in both directions."""
@@ -381,10 +381,10 @@ class SimulatedAnyHttp:
         answer_bytes_max: int,  # noqa: ARG002 — answers here are always shorter.
     ) -> Answer:
         """Return the whole answer within the timeout."""
-        place, slash, rest = url.removeprefix("http://").partition("/")
+        hostname, slash, rest = url.removeprefix("http://").partition("/")
         lower = {name.lower(): value for name, value in headers.items()}
         request = Request(method=method, target=slash + rest or "/", headers=lower, body=body)
-        response = await self._network.send(self._source, place, request, timeout_ms / 1_000)
+        response = await self._network.send(self._source, hostname, request, timeout_ms / 1_000)
         return Answer(response.status, response.headers, response.body)
 
     async def close(self) -> None:

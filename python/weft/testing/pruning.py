@@ -38,7 +38,7 @@ class PruningLayer:
         self.is_down = False
         self._clock, self._kept_ms = clock, kept_ms
         self._stored: list[_Stored] = []
-        self._places: dict[Commitment, _Stored] = {}
+        self._locations: dict[Commitment, _Stored] = {}
         self._head = 0
 
     async def put(self, blob: bytes) -> Receipt:
@@ -46,22 +46,22 @@ class PruningLayer:
         check_size(blob, self.name, self.blob_bytes_max)
         self._answer()
         commitment, now_ms = commit_to(blob), self._clock.monotonic_ms()
-        place = self._places.get(commitment)
-        if place is None or (self._kept_ms and now_ms - place.at_ms > self._kept_ms // 2):
+        location = self._locations.get(commitment)
+        if location is None or (self._kept_ms and now_ms - location.at_ms > self._kept_ms // 2):
             self._head += 1
-            place = self._places[commitment] = _Stored(self._head, now_ms, blob)
-            self._stored.append(place)
-        return Receipt(commitment, place.height)
+            location = self._locations[commitment] = _Stored(self._head, now_ms, blob)
+            self._stored.append(location)
+        return Receipt(commitment, location.height)
 
     async def get(self, commitment: Commitment) -> bytes:
         """Return a blob, if it is still there."""
         self._answer()
-        place = self._places.get(commitment)
-        if place is None:
+        location = self._locations.get(commitment)
+        if location is None:
             raise BlobMissing(f"{self.name} has no blob {commitment}", layer=self.name, commitment=commitment)
-        if place.height < self._first():
-            raise BlobPruned(f"{self.name} has deleted blob {commitment}", layer=self.name, height=place.height)
-        return place.blob
+        if location.height < self._first():
+            raise BlobPruned(f"{self.name} has deleted blob {commitment}", layer=self.name, height=location.height)
+        return location.blob
 
     async def scan(self, after: Cursor, count_max: int) -> Scan:
         """Return the blobs that are left after a cursor."""

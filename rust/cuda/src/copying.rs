@@ -45,7 +45,7 @@ enum Way {
     Out,
 }
 
-/// A part of the transfer's memory, and its place in the buffer.
+/// A part of the transfer's memory, and its offset in the buffer.
 type Part = (usize, Span);
 
 impl Staged {
@@ -70,14 +70,14 @@ impl Staged {
         let mut groups: SmallVec<(&'static Device, Vec<Part>), 1> = SmallVec::new();
         let mut at = 0;
         for span in spans {
-            let place = self.space().part(at, span.len()).expect("a request fits one buffer");
+            let staged = self.space().part(at, span.len()).expect("a request fits one buffer");
             match device_of(*span) {
                 Some(device) => match groups.iter_mut().find(|(known, _)| known.ordinal == device.ordinal) {
                     Some((_, parts)) => parts.push((at, *span)),
                     None => groups.push((device, vec![(at, *span)])),
                 },
-                None if way == Way::In => place.copy_span_to(*span),
-                None => span.copy_span_to(place),
+                None if way == Way::In => staged.copy_span_to(*span),
+                None => span.copy_span_to(staged),
             }
             at += span.len();
         }
@@ -97,13 +97,13 @@ impl Staged {
     }
 
     fn copy_part(&self, driver: &Driver, stream: *mut c_void, (at, span): Part, way: Way) -> Result<(), CudaError> {
-        let place = self.space().part(at, span.len()).expect("checked by the caller").base();
-        // SAFETY: the place lies in this pinned buffer and the span in the GPU's memory; both stay until the copy is
+        let staged = self.space().part(at, span.len()).expect("checked by the caller").base();
+        // SAFETY: `staged` lies in this pinned buffer and the span in the GPU's memory; both stay until the copy is
         // done.
         let status = unsafe {
             match way {
-                Way::In => (driver.copy_in)(span.base() as u64, place.cast(), span.len(), stream),
-                Way::Out => (driver.copy_out)(place.cast(), span.base() as u64, span.len(), stream),
+                Way::In => (driver.copy_in)(span.base() as u64, staged.cast(), span.len(), stream),
+                Way::Out => (driver.copy_out)(staged.cast(), span.base() as u64, span.len(), stream),
             }
         };
         driver.check(status, "copying between host and GPU")
@@ -272,7 +272,7 @@ fn cover(parts: &[Part]) -> (usize, usize) {
 
 fn suits_kernel(parts: &[Part], way: Way) -> bool {
     let bytes: usize = parts.iter().map(|(_, span)| span.len()).sum();
-    // The kernel's list has 32 bits for the place of a source.
+    // The kernel's list has 32 bits for the offset of a source.
     let is_near = way == Way::In || u32::try_from(cover(parts).1).is_ok();
     (KERNEL_PARTS_MIN..=FRAGMENTS_MAX).contains(&parts.len()) && bytes <= parts.len() * KERNEL_PART_BYTES_MAX && is_near
 }
@@ -355,7 +355,7 @@ mod tests {
         unsafe { Span::from_raw(base as *mut u8, len) }
     }
 
-    fn places(spans: &[(Span, Span)]) -> Vec<(usize, usize, usize)> {
+    fn addresses(spans: &[(Span, Span)]) -> Vec<(usize, usize, usize)> {
         spans.iter().map(|(one, other)| (one.base() as usize, other.base() as usize, one.len())).collect()
     }
 
@@ -363,7 +363,7 @@ mod tests {
     fn lists_are_paired_byte_by_byte() {
         let (one, other) = ([span(100, 10), span(200, 20)], [span(1000, 15), span(2000, 3), span(3000, 12)]);
         let expected = [(100, 1000, 10), (200, 1010, 5), (205, 2000, 3), (208, 3000, 12)];
-        assert_eq!(places(&paired(&one, &other)), expected);
+        assert_eq!(addresses(&paired(&one, &other)), expected);
         let large = paired(&[span(0, 2 * STAGED_BYTES + 1)], &[span(1 << 40, 2 * STAGED_BYTES + 1)]);
         assert_eq!(large.iter().map(|(part, _)| part.len()).collect::<Vec<_>>(), [STAGED_BYTES, STAGED_BYTES, 1]);
     }

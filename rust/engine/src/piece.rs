@@ -100,16 +100,16 @@ pub fn inquire(direction: Direction, pieces: &[Piece]) -> Result<Option<Inquiry>
         return Ok(None);
     }
     let mut ends: Vec<(&Arc<Advert>, u64, u64)> = Vec::new();
-    let mut places: HashMap<u64, usize> = HashMap::new();
+    let mut positions: HashMap<u64, usize> = HashMap::new();
     for piece in pieces {
         let single = [Range { offset: piece.offset, length: piece.length }];
         let ranges = if piece.ranges.is_empty() { &single[..] } else { &piece.ranges };
-        let place = *places.entry(piece.advert.buffer).or_insert_with(|| {
+        let position = *positions.entry(piece.advert.buffer).or_insert_with(|| {
             ends.push((&piece.advert, u64::MAX, 0));
             ends.len() - 1
         });
         for range in ranges {
-            let (_, first, last) = &mut ends[place];
+            let (_, first, last) = &mut ends[position];
             *first = (*first).min(range.offset);
             *last = (*last).max(range.offset + range.length - 1);
         }

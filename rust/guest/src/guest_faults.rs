@@ -25,7 +25,7 @@ use weft_sys::memory::PAGE_BYTES;
 
 use crate::counts::add;
 use crate::page_installation::Served;
-use crate::page_states::{Place, Table, runs};
+use crate::page_states::{PageState, Table, runs};
 
 /// Pages that are filled with zeros at a time. A guest's kernel mostly continues with the next page.
 const ZEROS_AHEAD: u64 = 16;
@@ -47,7 +47,7 @@ impl GuestFaults {
     }
 
     fn fill_with_zeros(&self, table: &mut Table, page: u64, count: u64) {
-        table.set(page..page + count, Place::Arriving);
+        table.set(page..page + count, PageState::Arriving);
         self.served.install(table, page, &ZEROS[..count as usize * PAGE_BYTES]);
         self.served.evict_if_short(table);
     }
@@ -75,35 +75,37 @@ impl Memory for GuestFaults {
     fn resolve_at_once(&mut self, fault: &Fault) -> bool {
         let (served, page) = (&self.served, fault.page);
         let mut table = served.table.lock_unpoisoned();
-        match table.place(page) {
+        match table.state(page) {
             // The evictor wakes the threads that wait for it.
-            Place::Leaving => {}
-            Place::Unwritten => {
-                table.set(page..page + 1, Place::Here);
+            PageState::Leaving => {}
+            PageState::Unwritten => {
+                table.set(page..page + 1, PageState::Here);
                 served.protect(&mut table, page..page + 1, false);
             }
-            Place::Here if !served.memory.is_common() => self.fill_with_zeros(&mut table, page, 1),
+            PageState::Here if !served.memory.is_common() => self.fill_with_zeros(&mut table, page, 1),
             // Another thread waited for the same page, or another copy has brought it.
-            Place::Here | Place::Away if served.memory.is_common() && served.memory.lacks_common(page, 1) == 0 => {
+            PageState::Here | PageState::Away
+                if served.memory.is_common() && served.memory.lacks_common(page, 1) == 0 =>
+            {
                 served.wake(page..page + 1);
             }
             // The file that copies have in common has lost it.
-            Place::Here => {
-                table.set(page..page + 1, Place::Away);
+            PageState::Here => {
+                table.set(page..page + 1, PageState::Away);
                 return false;
             }
-            Place::Zeros | Place::Away | Place::Arriving => return false,
+            PageState::Zeros | PageState::Away | PageState::Arriving => return false,
         }
         true
     }
 
     fn is_restorable(&mut self, page: u64) -> bool {
-        self.served.table.lock_unpoisoned().place(page) == Place::Zeros
+        self.served.table.lock_unpoisoned().state(page) == PageState::Zeros
     }
 
     fn restore(&mut self, fault: &Fault) {
         let mut table = self.served.table.lock_unpoisoned();
-        if table.place(fault.page) != Place::Zeros {
+        if table.state(fault.page) != PageState::Zeros {
             return self.served.wake(fault.page..fault.page + 1);
         }
         // What a copy has given back is surrounded by memory that is served otherwise.
@@ -116,14 +118,14 @@ impl Memory for GuestFaults {
 
     fn restore_ahead(&mut self, run: Run) -> Run {
         let table = self.served.table.lock_unpoisoned();
-        let first = run.pages().find(|page| table.place(*page) == Place::Away).unwrap_or(run.pages().end);
+        let first = run.pages().find(|page| table.state(*page) == PageState::Away).unwrap_or(run.pages().end);
         Run { first, count: (run.pages().end - first) as u32 }
     }
 
     fn advise(&mut self, fault: &Fault, under_way: bool) -> Advice {
         let table = self.served.table.lock_unpoisoned();
         let limit = &|page: u64| table.pages().saturating_sub(page).min(RUN_PAGES_MAX.into()) as u32;
-        let is_resident = &|mut pages: Range<u64>| pages.all(|page| table.place(page) != Place::Away);
+        let is_resident = &|mut pages: Range<u64>| pages.all(|page| table.state(page) != PageState::Away);
         let is_thrashing = &|| table.is_thrashing();
         let touch = Touch { page: fault.page, thread: fault.thread, under_way, limit, is_resident, is_thrashing };
         let advice = self.prefetcher.advise_touch(&touch);
@@ -132,7 +134,7 @@ impl Memory for GuestFaults {
 
     fn run_at(&mut self, page: u64) -> u32 {
         let (table, memory) = (self.served.table.lock_unpoisoned(), &self.served.memory);
-        let count = if table.place(page) == Place::Away { table.alike(page, RUN_PAGES_MAX.into()) } else { 0 };
+        let count = if table.state(page) == PageState::Away { table.alike(page, RUN_PAGES_MAX.into()) } else { 0 };
         (if memory.is_common() { memory.lacks_common(page, count) } else { count }) as u32
     }
 

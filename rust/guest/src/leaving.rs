@@ -18,7 +18,7 @@ use weft_sys::memory::PAGE_BYTES;
 use crate::counts::add;
 use crate::lender_deadline::insist;
 use crate::page_installation::{Outgoing, Served};
-use crate::page_states::{Place, Table, runs};
+use crate::page_states::{PageState, Table, runs};
 
 /// How long pages stay after the home refused some: every fault would wait for it otherwise.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -102,10 +102,10 @@ impl Served {
                 self.protect(&mut table, run, true);
             }
             // The guest may have given some back meanwhile.
-            let here = |page: &u64| matches!(table.place(*page), Place::Here | Place::Unwritten);
+            let here = |page: &u64| matches!(table.state(*page), PageState::Here | PageState::Unwritten);
             let pages: Vec<u64> = pages.into_iter().filter(here).collect();
             for run in runs(&pages) {
-                table.set(run, Place::Leaving);
+                table.set(run, PageState::Leaving);
             }
             pages
         };
@@ -113,10 +113,10 @@ impl Served {
         for run in runs(&pages) {
             let result = self.send_changed(run.clone(), &mut outgoing.buffer, || true);
             let mut table = self.table.lock_unpoisoned();
-            let leaving: Vec<u64> = run.clone().filter(|page| table.place(*page) == Place::Leaving).collect();
+            let leaving: Vec<u64> = run.clone().filter(|page| table.state(*page) == PageState::Leaving).collect();
             let dropped = result.is_ok() && runs(&leaving).all(|part| self.drop_pages(part));
             if dropped {
-                runs(&leaving).for_each(|part| table.set(part, Place::Away));
+                runs(&leaving).for_each(|part| table.set(part, PageState::Away));
                 add(&self.counters.pages_left, leaving.len() as u64);
             } else {
                 leaving.iter().for_each(|page| table.stayed(*page));
@@ -179,14 +179,14 @@ impl Served {
             let mut outgoing = self.leaving.lock_unpoisoned();
             let (written, stale) = {
                 let mut table = self.table.lock_unpoisoned();
-                let written: Vec<u64> = block.clone().filter(|page| table.place(*page) == Place::Here).collect();
+                let written: Vec<u64> = block.clone().filter(|page| table.state(*page) == PageState::Here).collect();
                 for run in runs(&written) {
                     self.protect(&mut table, run, true);
                 }
-                let here = |page: &u64| table.place(*page) == Place::Here;
+                let here = |page: &u64| table.state(*page) == PageState::Here;
                 let written: Vec<u64> = written.into_iter().filter(here).collect();
                 for run in runs(&written) {
-                    table.set(run, Place::Unwritten);
+                    table.set(run, PageState::Unwritten);
                 }
                 (written, block.filter(|page| table.is_stale_at_home(*page)).collect::<Vec<u64>>())
             };
@@ -195,8 +195,8 @@ impl Served {
                     // All of them count as written again.
                     let mut table = self.table.lock_unpoisoned();
                     for &page in &written {
-                        if table.place(page) == Place::Unwritten {
-                            table.set(page..page + 1, Place::Here);
+                        if table.state(page) == PageState::Unwritten {
+                            table.set(page..page + 1, PageState::Here);
                             self.protect(&mut table, page..page + 1, false);
                         }
                     }

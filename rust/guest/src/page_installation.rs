@@ -19,7 +19,7 @@ use weft_sys::uffd::{Halt, Message, Uffd, Why};
 use crate::counts::{Counters, add};
 use crate::guest_memory::GuestMemory;
 use crate::home::Home;
-use crate::page_states::{Place, Table};
+use crate::page_states::{PageState, Table};
 
 /// Most messages that one system call reads.
 const MESSAGES_MAX: usize = 64;
@@ -109,7 +109,7 @@ impl Served {
         }
         for page in first..end {
             // This copy may have given some back meanwhile.
-            if table.place(page) == Place::Arriving {
+            if table.state(page) == PageState::Arriving {
                 table.arrived(page..page + 1);
             }
         }
@@ -125,7 +125,7 @@ impl Served {
         while page < end {
             let alike = table.alike(page, step.min(end - page));
             let Some((address, count)) = self.memory.address_of(page, alike) else { return };
-            if table.place(page) != Place::Arriving {
+            if table.state(page) != PageState::Arriving {
                 page += count;
                 continue;
             }

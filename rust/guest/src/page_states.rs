@@ -12,7 +12,7 @@ use weft_sys::memory::PAGE_BYTES;
 
 /// The state of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum PageState {
     /// Not in the guest's memory, and its content is zeros: never touched, or given back by the guest.
     Zeros,
     /// Not in the guest's memory; its content is at home.
@@ -29,7 +29,7 @@ pub(crate) enum Place {
 
 /// The pages of one guest.
 pub(crate) struct Table {
-    places: Vec<Place>,
+    states: Vec<PageState>,
     /// Checksums of what is at home; 0 if not known.
     sums: Vec<u64>,
     zeros: u64,
@@ -47,9 +47,9 @@ impl Table {
     pub fn new(pages: u64, is_at_home: bool) -> Self {
         let zeros = checksum(&[0; PAGE_BYTES]);
         let count = usize::try_from(pages).expect("a guest fits an address space");
-        let (place, sum) = if is_at_home { (Place::Away, 0) } else { (Place::Zeros, zeros) };
+        let (state, sum) = if is_at_home { (PageState::Away, 0) } else { (PageState::Zeros, zeros) };
         Self {
-            places: vec![place; count],
+            states: vec![state; count],
             sums: vec![sum; count],
             zeros,
             here: 0,
@@ -60,7 +60,7 @@ impl Table {
     }
 
     pub fn pages(&self) -> u64 {
-        self.places.len() as u64
+        self.states.len() as u64
     }
 
     /// Pages that take up memory here, with those that are arriving or leaving.
@@ -68,8 +68,8 @@ impl Table {
         self.here
     }
 
-    pub fn place(&self, page: u64) -> Place {
-        self.places[page as usize]
+    pub fn state(&self, page: u64) -> PageState {
+        self.states[page as usize]
     }
 
     /// The checksum of a page as it is at home; 0 if not known.
@@ -81,22 +81,22 @@ impl Table {
         self.sums[page as usize] = sum;
     }
 
-    /// How many pages from `first` on are in the same place, at most `count`.
+    /// How many pages from `first` on are in the same state, at most `count`.
     pub fn alike(&self, first: u64, count: u64) -> u64 {
-        let places = &self.places[first as usize..(first + count).min(self.pages()) as usize];
-        places.iter().take_while(|place| **place == places[0]).count() as u64
+        let states = &self.states[first as usize..(first + count).min(self.pages()) as usize];
+        states.iter().take_while(|state| **state == states[0]).count() as u64
     }
 
-    /// Moves pages to another place, and counts those that take up memory here.
-    pub fn set(&mut self, pages: Range<u64>, place: Place) {
-        if place != Place::Arriving {
+    /// Gives pages another state, and counts those that take up memory here.
+    pub fn set(&mut self, pages: Range<u64>, state: PageState) {
+        if state != PageState::Arriving {
             self.in_flight.drop_range(pages.start, pages.end);
         }
-        let is_here = |place| !matches!(place, Place::Zeros | Place::Away);
-        for old in &mut self.places[pages.start as usize..pages.end as usize] {
-            self.here += u64::from(is_here(place));
+        let is_here = |state| !matches!(state, PageState::Zeros | PageState::Away);
+        for old in &mut self.states[pages.start as usize..pages.end as usize] {
+            self.here += u64::from(is_here(state));
             self.here -= u64::from(is_here(*old));
-            *old = place;
+            *old = state;
         }
     }
 
@@ -104,8 +104,8 @@ impl Table {
     pub fn begin(&mut self, run: Run) -> Slot {
         let slot = self.in_flight.begin(run.first, run.count);
         for (index, page) in run.pages().enumerate() {
-            match self.place(page) {
-                Place::Away | Place::Arriving => self.set(page..page + 1, Place::Arriving),
+            match self.state(page) {
+                PageState::Away | PageState::Arriving => self.set(page..page + 1, PageState::Arriving),
                 _ => self.in_flight.drop_pages(slot, 1 << index),
             }
         }
@@ -116,7 +116,7 @@ impl Table {
     pub fn end(&mut self, slot: Slot, run: Run) {
         for page in run.pages() {
             if !self.in_flight.is_stale(slot, page) {
-                self.set(page..page + 1, Place::Away);
+                self.set(page..page + 1, PageState::Away);
             }
         }
         self.in_flight.end(slot);
@@ -127,13 +127,13 @@ impl Table {
         for block in pages.start / BLOCK_PAGES..pages.end.div_ceil(BLOCK_PAGES) {
             self.policy.arrived(block as u32);
         }
-        self.set(pages, Place::Here);
+        self.set(pages, PageState::Here);
     }
 
     /// Records that the guest has given pages back. Returns how many had a content.
     pub fn returned(&mut self, pages: Range<u64>) -> u64 {
-        let had_content = pages.clone().filter(|page| self.place(*page) != Place::Zeros).count();
-        self.set(pages, Place::Zeros);
+        let had_content = pages.clone().filter(|page| self.state(*page) != PageState::Zeros).count();
+        self.set(pages, PageState::Zeros);
         had_content as u64
     }
 
@@ -143,7 +143,7 @@ impl Table {
             let block = u64::from(self.policy.next()?);
             let pages = block * BLOCK_PAGES..((block + 1) * BLOCK_PAGES).min(self.pages());
             let here: Vec<u64> =
-                pages.filter(|page| matches!(self.place(*page), Place::Here | Place::Unwritten)).collect();
+                pages.filter(|page| matches!(self.state(*page), PageState::Here | PageState::Unwritten)).collect();
             if !here.is_empty() {
                 return Some(here);
             }
@@ -157,13 +157,13 @@ impl Table {
 
     /// Records that a page that was named to leave has stayed.
     pub fn stayed(&mut self, page: u64) {
-        self.set(page..page + 1, Place::Here);
+        self.set(page..page + 1, PageState::Here);
         self.policy.stayed((page / BLOCK_PAGES) as u32);
     }
 
     /// Whether a page reads as zeros in the guest, and may be something else at home.
     pub fn is_stale_at_home(&self, page: u64) -> bool {
-        self.place(page) == Place::Zeros && self.sum(page) != self.zeros
+        self.state(page) == PageState::Zeros && self.sum(page) != self.zeros
     }
 
     /// Records that zeros were sent home for a page.
@@ -182,14 +182,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn capacity_is_counted_through_every_place() {
+    fn capacity_is_counted_through_every_state() {
         let mut table = Table::new(200, false);
-        table.set(10..30, Place::Arriving);
+        table.set(10..30, PageState::Arriving);
         assert_eq!(table.here(), 20);
         table.arrived(10..30);
-        table.set(12..13, Place::Unwritten);
+        table.set(12..13, PageState::Unwritten);
         assert_eq!(table.next_to_leave().map(|pages| pages.len()), Some(20));
-        table.set(10..20, Place::Away);
+        table.set(10..20, PageState::Away);
         assert_eq!(table.returned(15..25), 10);
         assert_eq!(table.here(), 5);
     }

@@ -3,7 +3,7 @@
 //! NumPy calls the four functions of an allocator, also from threads without the GIL. It keeps the capsule of the allocator
 //! alive as long as an array of it exists, and with the capsule the window.
 //!
-//! What if a child process frees an array of its parent? Only the child's list of places changes: the memory is the
+//! What if a child process frees an array of its parent? Only the child's list of allocations changes: the memory is the
 //! parent's.
 
 use std::ffi::{CStr, c_char, c_void};
@@ -15,7 +15,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use pyo3::{PyTraverseError, PyVisit, ffi};
 use weft_pager::Pager;
-use weft_paging::array_space::Places;
+use weft_paging::array_space::Allocator;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
@@ -38,7 +38,7 @@ pub struct ArrayMemory {
     /// Whether the program used the window otherwise. Then memory that was never allocated need not be zero.
     is_used: Arc<AtomicBool>,
     process: u32,
-    places: Mutex<Places>,
+    allocations: Mutex<Allocator>,
     /// Whether new arrays may have their data here. Else it is in ordinary memory, as without this allocator.
     is_open: AtomicBool,
 }
@@ -46,13 +46,13 @@ pub struct ArrayMemory {
 impl ArrayMemory {
     /// All of a window's memory. `is_new` says that its region was never written.
     pub fn new(pager: Arc<Pager>, span: Span, is_new: bool, is_used: Arc<AtomicBool>) -> Self {
-        let places = Mutex::new(Places::new(span.len() as u64));
-        Self { pager, span, is_new, is_used, process: std::process::id(), places, is_open: AtomicBool::new(true) }
+        let allocations = Mutex::new(Allocator::new(span.len() as u64));
+        Self { pager, span, is_new, is_used, process: std::process::id(), allocations, is_open: AtomicBool::new(true) }
     }
 
     /// How many arrays there are.
     pub fn count(&self) -> usize {
-        self.places.lock_unpoisoned().count()
+        self.allocations.lock_unpoisoned().count()
     }
 
     /// Keeps new arrays out: the window is closed, or becomes read-only.
@@ -74,17 +74,19 @@ impl ArrayMemory {
             // SAFETY: these accept every size.
             return unsafe { if clears { libc::calloc(1, size.max(1)) } else { libc::malloc(size.max(1)) } }.cast();
         }
-        let Some(place) = self.places.lock_unpoisoned().take(size as u64) else { return std::ptr::null_mut() };
-        let is_zero = place.is_unused && self.is_new && !self.is_used.load(Ordering::Acquire);
-        if clears && !is_zero && self.clear(place.offset, size).is_err() {
-            self.places.lock_unpoisoned().give_back(place.offset);
+        let Some(allocation) = self.allocations.lock_unpoisoned().take(size as u64) else {
+            return std::ptr::null_mut();
+        };
+        let is_zero = allocation.is_unused && self.is_new && !self.is_used.load(Ordering::Acquire);
+        if clears && !is_zero && self.clear(allocation.offset, size).is_err() {
+            self.allocations.lock_unpoisoned().give_back(allocation.offset);
             return std::ptr::null_mut();
         }
-        // SAFETY: the place lies in the span.
-        unsafe { self.span.base().add(usize::try_from(place.offset).expect("within the span")) }
+        // SAFETY: the allocation lies in the span.
+        unsafe { self.span.base().add(usize::try_from(allocation.offset).expect("within the span")) }
     }
 
-    /// Overwrites a place with zeros. Whole pages are not fetched for this.
+    /// Overwrites an allocation with zeros. Whole pages are not fetched for this.
     fn clear(&self, offset: u64, size: usize) -> Result<(), weft_pager::PagerError> {
         static ZEROS: [u8; CLEARED_BYTES] = [0; CLEARED_BYTES];
         let deadline = clock::now() + CLEAR_DEADLINE;
@@ -101,15 +103,15 @@ impl ArrayMemory {
             return unsafe { libc::free(at.cast()) };
         };
         if self.is_own() {
-            // What the array held need not be sent to a lender. The place is free only afterwards, so that no new array
+            // What the array held need not be sent to a lender. Its range is free only afterwards, so that no new array
             // loses its content.
-            let length = self.places.lock_unpoisoned().length_at(offset);
+            let length = self.allocations.lock_unpoisoned().length_at(offset);
             if let Some(length) = length {
                 // If it fails, the pages leave as any others.
                 let _ = self.pager.discard(offset, length);
             }
         }
-        self.places.lock_unpoisoned().give_back(offset);
+        self.allocations.lock_unpoisoned().give_back(offset);
     }
 
     fn reallocate(&self, at: *mut u8, size: usize) -> *mut u8 {
@@ -121,15 +123,15 @@ impl ArrayMemory {
             return unsafe { libc::realloc(at.cast(), size.max(1)) }.cast();
         };
         let before = {
-            let mut places = self.places.lock_unpoisoned();
-            if places.resize(offset, size as u64) {
+            let mut allocations = self.allocations.lock_unpoisoned();
+            if allocations.resize(offset, size as u64) {
                 return at;
             }
-            places.length_at(offset).and_then(|length| usize::try_from(length).ok()).unwrap_or(0)
+            allocations.length_at(offset).and_then(|length| usize::try_from(length).ok()).unwrap_or(0)
         };
         let other = self.allocate(size, false);
         if !other.is_null() {
-            // SAFETY: both places are allocated, have at least this length, and do not overlap.
+            // SAFETY: both ranges are allocated, have at least this length, and do not overlap.
             unsafe { std::ptr::copy_nonoverlapping(at, other, before.min(size)) };
             self.release(at);
         }
@@ -193,7 +195,7 @@ extern "C" fn release(context: *mut c_void, at: *mut c_void, _size: usize) {
 
 /// What NumPy calls capsules of allocators.
 const CAPSULE: &CStr = c"mem_handler";
-/// The place of `PyDataMem_SetHandler` in the table of NumPy's C interface.
+/// The index of `PyDataMem_SetHandler` in the table of NumPy's C interface.
 const SET_HANDLER: usize = 304;
 
 /// The allocator of an attachment's memory, for Python.
@@ -250,7 +252,7 @@ fn set_handler(py: Python<'_>, interface: &Bound<'_, PyAny>, capsule: &Bound<'_,
     if table.is_null() {
         return Err(errors::argument("interface must be the _ARRAY_API of NumPy"));
     }
-    // SAFETY: NumPy has had this function at this place of its table since version 1.22, and never moves one.
+    // SAFETY: NumPy has had this function at this index of its table since version 1.22, and never moves one.
     let set: SetHandler = unsafe { std::mem::transmute(*table.add(SET_HANDLER)) };
     // SAFETY: the GIL is held, and the capsule has NumPy's name and layout.
     let before = unsafe { set(capsule.as_ptr()) };

@@ -1,4 +1,4 @@
-//! `PrivatePages`: the requests of a private window for places on the lenders, for Python.
+//! `PrivatePages`: the requests of a private window for temporary regions on the lenders, for Python.
 
 use std::sync::Arc;
 
@@ -11,14 +11,15 @@ pub struct PrivatePages(pub Arc<weft_pager::PrivatePages>);
 
 #[pymethods]
 impl PrivatePages {
-    /// Waits until the pages need another place; returns its size in bytes. `None` once the window is closed.
+    /// Waits until the pages need another temporary region; returns its size in bytes. `None` once the window is
+    /// closed.
     fn await_request(&self, py: Python<'_>) -> Option<u64> {
         py.detach(|| self.0.await_request()).map(|pages| pages * PAGE_BYTES as u64)
     }
 
-    /// Answers a request: there is no place now. The reason is printed if the local memory limit is then exceeded.
+    /// Answers a request: there is no region now. The reason is printed if the local memory limit is then exceeded.
     #[pyo3(signature = (reason = "no more remote memory is available"))]
-    fn refuse_place(&self, reason: &str) {
+    fn refuse_region(&self, reason: &str) {
         self.0.refuse_region(reason);
     }
 }

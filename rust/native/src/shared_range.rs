@@ -1,4 +1,4 @@
-//! `SharedRange`: a pager's place among the pagers that share its pages, for Python.
+//! `SharedRange`: a pager's membership among the pagers that share its pages, for Python.
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
@@ -31,7 +31,7 @@ impl Registry for PyRegistry {
     }
 }
 
-/// A pager's place in its shared range.
+/// A pager's membership in its shared range.
 #[pyclass(frozen, module = "weft._native")]
 pub struct SharedRange(pub weft_pager::SharedRange);
 

@@ -13,7 +13,8 @@ use pyo3::{PyTraverseError, PyVisit};
 use weft_engine::{Endpoint as Engine, IpcUpgrade};
 use weft_page_io::page_source::PageSource;
 use weft_pager::{
-    LocalBudget, NotInherited, Options, Pager, PlaceSink, PrivateSink, PrivateSource, Readahead, RegionMode, Sharing,
+    LocalBudget, NotInherited, Options, Pager, PrivateSink, PrivateSource, Readahead, RegionMode, Sharing,
+    TemporaryRegionSink,
 };
 use weft_paging::directory::{Owner, PageDirectory};
 use weft_paging::sharing::Mode;
@@ -408,14 +409,14 @@ impl Window {
         self.pager()?.set_local(budget).map_err(errors::pager)
     }
 
-    /// Makes the region behind this window a place for changed pages of another one. This window must be exclusive, stay
+    /// Lets the region behind this window store the changed pages of another one. This window must be exclusive, stay
     /// open as long as the other, and have no other use.
-    fn become_place(&self, pages: &PrivatePages) -> PyResult<()> {
-        let source = self.source().ok_or_else(|| errors::argument("only a region can be a place"))?;
+    fn store_pages_of(&self, pages: &PrivatePages) -> PyResult<()> {
+        let source = self.source().ok_or_else(|| errors::argument("only a region can store private pages"))?;
         if !self.writable || self.private.is_some() {
-            return Err(errors::argument("only an exclusive window can be a place"));
+            return Err(errors::argument("only an exclusive window can store private pages"));
         }
-        let sink = Box::new(PlaceSink(self.pager()?));
+        let sink = Box::new(TemporaryRegionSink(self.pager()?));
         pages.0.add_region(source, sink, (self.len / PAGE_BYTES) as u64);
         Ok(())
     }
@@ -426,7 +427,7 @@ impl Window {
         if self.private.is_some() {
             return Err(errors::argument("a private window cannot be a file"));
         }
-        let sink = if self.writable { Some(Box::new(PlaceSink(self.pager()?)) as Box<_>) } else { None };
+        let sink = if self.writable { Some(Box::new(TemporaryRegionSink(self.pager()?)) as Box<_>) } else { None };
         let outage_timeout = Duration::from_millis(outage_timeout_ms);
         let file = weft_mount::RegionFile::new(region, self.len as u64, source, sink, outage_timeout)
             .map_err(|error| errors::system("a thread could not be started", &error))?;
@@ -655,7 +656,7 @@ impl Window {
                 ClaimedPages::withdraw(server.server().store(), *node);
             }
             let closed = pager.close(clock::now() + CLOSE_DEADLINE);
-            // Pages may leave for their places until now.
+            // Pages may be evicted to their temporary regions until now.
             self.private.iter().for_each(|pages| pages.close());
             closed
         })

@@ -105,12 +105,12 @@ impl Copier {
         held: Pages,
         leaving: u64,
         to_keep: u64,
-        place: Span,
+        slot: Span,
         source: Source<'_>,
     ) -> bool {
         #[expect(unsafe_code, reason = "the kernel copies straight into the staging memory")]
-        // SAFETY: only the thread that has a place uses it, and the program cannot reach it.
-        let (content, _) = unsafe { std::slice::from_raw_parts_mut(place.base(), place.len()) }.as_chunks_mut::<PAGE>();
+        // SAFETY: only the thread that has a slot uses it, and the program cannot reach it.
+        let (content, _) = unsafe { std::slice::from_raw_parts_mut(slot.base(), slot.len()) }.as_chunks_mut::<PAGE>();
         let read = where_possible(leaving, |index, count| {
             let into = content[index as usize..][..count as usize].as_flattened_mut();
             self.memory.read(held.span(index, count).base() as u64, into).is_ok()
@@ -172,7 +172,7 @@ impl Remover for Copier {
         }
     }
 
-    fn take(&self, pages: Pages, place: Span, source: Source<'_>) -> io::Result<Taken> {
+    fn take(&self, pages: Pages, slot: Span, source: Source<'_>) -> io::Result<Taken> {
         let state = self.state.as_ref().map_err(|cause| io::Error::other(cause.clone()))?;
         let State { pipe, held } = &mut *state.lock_unpoisoned();
         let pipe = pipe.as_ref().ok_or_else(|| io::Error::other("no pipe can be opened; raise `ulimit -n`"))?;
@@ -191,7 +191,7 @@ impl Remover for Copier {
 
         // From here on there is no way back: a clean page may be gone at any time.
         let mut gone = 0;
-        if self.copy_and_release(pipe, held, leaving.bits, to_keep, place, source) {
+        if self.copy_and_release(pipe, held, leaving.bits, to_keep, slot, source) {
             leaving.with(bridged(leaving.bits, gaps)).spans().for_each(|span| drop(span.reclaim()));
             // Step 5 finds the pages that this misses.
             gone = leaving.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);
@@ -232,11 +232,10 @@ mod tests {
 
     /// Evicts pages, and calls `repeated` while they are clean.
     fn evict(copier: &Copier, pages: Pages, repeated: &dyn Fn(Pages) -> u64) -> u64 {
-        let (pagemap, place) =
-            (Pagemap::open().expect("page map"), Mapping::anonymous(64 * PAGE, true).expect("place"));
+        let (pagemap, slot) = (Pagemap::open().expect("page map"), Mapping::anonymous(64 * PAGE, true).expect("slot"));
         copier.prepare(pages, &pagemap);
         let source = Source { uffd: None, pagemap: &pagemap, has_moved: &|| false, repeated, gaps: 0 };
-        copier.take(pages, place.span(), source).expect("a pipe").pages
+        copier.take(pages, slot.span(), source).expect("a pipe").pages
     }
 
     fn first_byte(page: Span) -> u8 {

@@ -31,11 +31,11 @@ impl Mover {
         Ok(Self { uffd, moves_zeros })
     }
 
-    /// Takes one page to an empty `place` in the staging memory. Returns `false` if it is missing, or has to stay.
-    pub fn take_one(&self, address: u64, place: Span, pagemap: &Pagemap) -> bool {
+    /// Takes one page to an empty `slot` in the staging memory. Returns `false` if it is missing, or has to stay.
+    pub fn take_one(&self, address: u64, slot: Span, pagemap: &Pagemap) -> bool {
         // A call that fails may have moved the page all the same.
-        self.uffd.shift(place.base() as u64, address, PAGE).is_ok()
-            || pagemap.resident_bits(place.base() as u64).expect("the page map is open, so it can be read") & 1 == 1
+        self.uffd.shift(slot.base() as u64, address, PAGE).is_ok()
+            || pagemap.resident_bits(slot.base() as u64).expect("the page map is open, so it can be read") & 1 == 1
     }
 
     fn move_run(&self, address: u64, into: Span) {
@@ -55,13 +55,13 @@ impl Mover {
 }
 
 impl Remover for Mover {
-    fn take(&self, pages: Pages, place: Span, source: Source<'_>) -> io::Result<Taken> {
+    fn take(&self, pages: Pages, slot: Span, source: Source<'_>) -> io::Result<Taken> {
         for (index, count) in runs_of(pages.bits) {
-            let into = place.part(index as usize * PAGE, count as usize * PAGE).expect("a place has a block");
+            let into = slot.part(index as usize * PAGE, count as usize * PAGE).expect("a slot has a block");
             self.move_run(pages.span(index, count).base() as u64, into);
         }
         // Without this record their content would be lost, and the program would read stale data.
-        let moved = source.pagemap.resident_bits(place.base() as u64).expect("the page map is open, so it can be read");
+        let moved = source.pagemap.resident_bits(slot.base() as u64).expect("the page map is open, so it can be read");
         Ok(Taken { pages: moved & pages.bits, reported: 0 })
     }
 

@@ -64,7 +64,7 @@ impl Pages {
 /// The result of [`Remover::take`], as bits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Taken {
-    /// The pages whose content is in the place now, and that the program misses from now on.
+    /// The pages whose content is in the slot now, and that the program misses from now on.
     pub pages: u64,
     /// Those for which the kernel has reported a removal; see [`crate::own_events`].
     pub reported: u64,
@@ -90,12 +90,12 @@ pub trait Remover: Send + Sync {
     /// Comes before each [`take`](Self::take) of these pages. It may fault, so call it without any lock that a fault needs.
     fn prepare(&self, _pages: Pages, _pagemap: &Pagemap) {}
 
-    /// Takes pages to their positions in `place`, a block that is empty if they are moved. Those that are missing, pinned, locked,
+    /// Takes pages to their positions in `slot`, a block that is empty if they are moved. Those that are missing, pinned, locked,
     /// not writable or shared with a child stay. No page may be installed meanwhile.
     ///
     /// # Errors
     /// No page can be taken; none was.
-    fn take(&self, pages: Pages, place: Span, source: Source<'_>) -> io::Result<Taken>;
+    fn take(&self, pages: Pages, slot: Span, source: Source<'_>) -> io::Result<Taken>;
 
     /// Whether the shared page of zeros can be taken too.
     fn takes_zeros(&self) -> bool;

@@ -44,7 +44,7 @@ pub use calls::pager::{Compressed, Pager, Sharing};
 pub use counters::{Counter, Counters};
 pub use error_messages::{PageUnavailable, PagerError};
 pub use fault_loop::{FaultLoop, LoopOptions, Resolver, Served};
-pub use flushing::writes_past_memory::PlaceSink;
+pub use flushing::writes_past_memory::TemporaryRegionSink;
 pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
 pub use not_inherited::NotInherited;
 pub use options::{LOCAL_BYTES_MIN, LocalBudget, Options, Readahead, RegionMode};

@@ -83,8 +83,8 @@ fn moved_pages_keep_content_and_still_fault() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Private, &options()) else { return };
     write_byte(&pager, 10, 200);
-    let place = Mapping::anonymous(8 * PAGE, true).expect("mapping");
-    let moved = move_pages(&pager, 8, 8, &place);
+    let destination = Mapping::anonymous(8 * PAGE, true).expect("mapping");
+    let moved = move_pages(&pager, 8, 8, &destination);
     assert_eq!(word(moved, 2) & 0xFF, 200);
     assert_eq!(word(moved, 5), 13);
     assert_eq!(touch(&pager, 7), 7);
@@ -100,8 +100,8 @@ fn writes_to_moved_pages_are_flushed() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Exclusive, &options()) else { return };
     write_byte(&pager, 8, 50);
-    let place = Mapping::anonymous(4 * PAGE, true).expect("mapping");
-    let moved = move_pages(&pager, 8, 4, &place);
+    let destination = Mapping::anonymous(4 * PAGE, true).expect("mapping");
+    let moved = move_pages(&pager, 8, 4, &destination);
     moved.part(2 * PAGE, 1).expect("inside").copy_from(&[51]);
     assert_eq!(pager.flush(soon()).expect("flush"), 2 * PAGE as u64);
     assert_eq!((home.first_byte(8), home.first_byte(9), home.first_byte(10)), (50, 9, 51));
@@ -198,7 +198,7 @@ fn address_space_changes_under_eviction() {
     let options = Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), ..options() };
     let Some(pager) = window(&home, RegionMode::Exclusive, &options) else { return };
     let write = |page: u64, word: u64| page_of(&pager, page).copy_from(&word.to_le_bytes());
-    let place = Mapping::anonymous(EACH * PAGE, true).expect("mapping");
+    let destination = Mapping::anonymous(EACH * PAGE, true).expect("mapping");
     let evicted = || pager.counters().pages_evicted.get();
     let done = AtomicBool::new(false);
     let rounds = std::thread::scope(|scope| {
@@ -218,7 +218,7 @@ fn address_space_changes_under_eviction() {
         // SAFETY: the range is mapped; locking it changes no content.
         assert_eq!(unsafe { libc::mlock(locked, EACH * PAGE) }, 0, "{}", std::io::Error::last_os_error());
         (MOVED..MOVED + EACH as u64).for_each(|page| write(page, page + 8));
-        let moved = move_pages(&pager, MOVED, EACH, &place);
+        let moved = move_pages(&pager, MOVED, EACH, &destination);
         unmap(pager.span().part(UNMAPPED as usize * PAGE, EACH * PAGE).expect("inside"));
         for round in 0..20 {
             let before = evicted();

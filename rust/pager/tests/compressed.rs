@@ -61,17 +61,21 @@ fn uncompressed_pages(pager: &Pager) -> u64 {
     bytes / PAGE as u64
 }
 
-/// A private window over zeros, with a place of `place_pages` if that is not 0.
-fn private(pages: u64, place_pages: u64) -> Option<(Pager, Arc<Home>)> {
+/// A private window over zeros, with a temporary region of `region_pages` if that is not 0.
+fn private(pages: u64, region_pages: u64) -> Option<(Pager, Arc<Home>)> {
     let private = PrivatePages::new(Arc::new(Source(Home::fresh(pages))), pages);
-    let place = Home::fresh(place_pages);
-    if place_pages > 0 {
-        private.add_region(Arc::new(Source(Arc::clone(&place))), Box::new(Sink(Arc::clone(&place))), place_pages);
+    let temporary = Home::fresh(region_pages);
+    if region_pages > 0 {
+        private.add_region(
+            Arc::new(Source(Arc::clone(&temporary))),
+            Box::new(Sink(Arc::clone(&temporary))),
+            region_pages,
+        );
     }
     let (source, sink) = (PrivateSource(Arc::clone(&private)), PrivateSink(private));
     let bytes = pages * PAGE as u64;
     let made = Pager::private("r", bytes, Arc::new(source), sink, &small());
-    Some((available(made)?, place))
+    Some((available(made)?, temporary))
 }
 
 #[test]
@@ -241,26 +245,26 @@ fn forgotten_pages_leave_the_tier_too() {
 }
 
 #[test]
-fn place_holds_several_times_its_size() {
+fn temporary_region_holds_several_times_its_size() {
     const MANY: u64 = 6 * LOCAL_PAGES;
-    let Some((pager, place)) = private(MANY, MANY / 2) else { return };
+    let Some((pager, temporary)) = private(MANY, MANY / 2) else { return };
     for _ in 0..2 {
         fill(&pager, MANY, QUARTER);
     }
     await_that(|| pager.resident_bytes().expect("count") <= LOCAL_BYTES_MIN);
-    let (sent, fetched) = (place.bytes_sent.load(Ordering::Relaxed), pager.counters().bytes_fetched.get());
+    let (sent, fetched) = (temporary.bytes_sent.load(Ordering::Relaxed), pager.counters().bytes_fetched.get());
     (0..MANY).for_each(|page| assert!(read(&pager, page) == content(page + 1, QUARTER), "page {page}"));
     let (sent, fetched) =
-        (place.bytes_sent.load(Ordering::Relaxed) - sent, pager.counters().bytes_fetched.get() - fetched);
+        (temporary.bytes_sent.load(Ordering::Relaxed) - sent, pager.counters().bytes_fetched.get() - fetched);
     assert!(sent > 0 && 2 * sent < fetched, "{sent} bytes crossed the link for {fetched}");
 }
 
 #[test]
 fn damaged_slot_is_an_error_and_not_content() {
-    let Some((pager, place)) = private(PAGES, PAGES) else { return };
+    let Some((pager, temporary)) = private(PAGES, PAGES) else { return };
     fill(&pager, PAGES, 8);
     await_that(|| pager.forget(0, PAGES * PAGE as u64).is_ok() && pager.compressed().bytes == 0);
-    (0..PAGES).for_each(|slot| place.put(slot, 7));
+    (0..PAGES).for_each(|slot| temporary.put(slot, 7));
     let refused = (0..PAGES).filter(|page| pager.prefetch(page * PAGE as u64, 1, soon()).is_err()).count();
     assert!(refused as u64 >= LOCAL_PAGES / 2, "{refused} pages were refused");
 }

@@ -1,4 +1,4 @@
-//! Private windows whose changed pages leave for places on other nodes.
+//! Private windows whose changed pages are evicted to temporary regions on other nodes.
 
 mod common;
 
@@ -18,25 +18,26 @@ const PAGES: u64 = 32768;
 /// What may be here, with what may be on its way.
 const LOCAL_PAGES_MAX: u64 = LOCAL_BYTES_MIN / PAGE as u64 + 256;
 
-/// A private window over pages with content. Places are made as the evictor asks for them, at most `places_max`.
+/// A private window over pages with content. Temporary regions are made as the evictor asks for them, at most
+/// `regions_max`.
 struct Private {
     pager: Pager,
     pages: Arc<PrivatePages>,
     region: Arc<Home>,
-    places: Arc<Mutex<Vec<Arc<Home>>>>,
+    regions: Arc<Mutex<Vec<Arc<Home>>>>,
 }
 
 impl Private {
-    fn open(places_max: usize) -> Option<Self> {
-        Self::open_with(places_max, &options())
+    fn open(regions_max: usize) -> Option<Self> {
+        Self::open_with(regions_max, &options())
     }
 
-    fn open_with(places_max: usize, options: &Options) -> Option<Self> {
-        Self::open_over(places_max, options, |pages| Arc::new(PrivateSource(pages)))
+    fn open_with(regions_max: usize, options: &Options) -> Option<Self> {
+        Self::open_over(regions_max, options, |pages| Arc::new(PrivateSource(pages)))
     }
 
     fn open_over(
-        places_max: usize,
+        regions_max: usize,
         options: &Options,
         source_of: impl FnOnce(Arc<PrivatePages>) -> Arc<dyn PageSource>,
     ) -> Option<Self> {
@@ -46,23 +47,23 @@ impl Private {
         let source = source_of(Arc::clone(&pages));
         let made = Pager::private("r", PAGES * PAGE as u64, source, PrivateSink(Arc::clone(&pages)), &small);
         let pager = available(made)?;
-        let places = Arc::new(Mutex::new(Vec::new()));
+        let regions = Arc::new(Mutex::new(Vec::new()));
         // Ends when the window is closed.
         thread::spawn({
-            let (pages, places) = (Arc::clone(&pages), Arc::clone(&places));
+            let (pages, regions) = (Arc::clone(&pages), Arc::clone(&regions));
             move || {
                 while let Some(count) = pages.await_request() {
-                    if places.lock().unwrap().len() == places_max {
+                    if regions.lock().unwrap().len() == regions_max {
                         pages.refuse_region("the test has no more");
                         continue;
                     }
                     let home = Home::fresh(count);
-                    places.lock().unwrap().push(Arc::clone(&home));
+                    regions.lock().unwrap().push(Arc::clone(&home));
                     pages.add_region(Arc::new(Source(Arc::clone(&home))), Box::new(Sink(home)), count);
                 }
             }
         });
-        Some(Self { pager, pages, region, places })
+        Some(Self { pager, pages, region, regions })
     }
 
     fn resident(&self) -> u64 {
@@ -77,13 +78,17 @@ impl Private {
         page_of(&self.pager, page).copy_from(&word.to_le_bytes());
     }
 
-    /// The sizes of the places.
-    fn places(&self) -> Vec<u64> {
-        self.places.lock().unwrap().iter().map(|place| place.len()).collect()
+    /// The sizes of the temporary regions.
+    fn regions(&self) -> Vec<u64> {
+        self.regions.lock().unwrap().iter().map(|temporary| temporary.len()).collect()
     }
 
     fn refuse_writes(&self, refuses: bool) {
-        self.places.lock().unwrap().iter().for_each(|place| place.refuses_writes.store(refuses, Ordering::Relaxed));
+        self.regions
+            .lock()
+            .unwrap()
+            .iter()
+            .for_each(|temporary| temporary.refuses_writes.store(refuses, Ordering::Relaxed));
     }
 }
 
@@ -111,7 +116,7 @@ fn changed_pages_leave_and_come_back() {
     assert!((0..PAGES).all(|page| private.region.first_byte(page) == page as u8), "the region stays as it was");
     assert_eq!(private.pager.flush(soon()).expect("nothing to do"), 0);
     assert_eq!(private.pager.dirty_bytes().expect("scan"), 0);
-    assert_eq!(private.places().iter().sum::<u64>(), PAGES, "a slot for each page");
+    assert_eq!(private.regions().iter().sum::<u64>(), PAGES, "a slot for each page");
 }
 
 #[test]
@@ -124,13 +129,13 @@ fn scattered_changes_take_little_capacity() {
             private.write(page, page + 5);
         }
     }
-    // Runs of pages from several places.
+    // Runs of pages from several regions.
     private.pager.prefetch(0, 1 << 20, soon()).expect("prefetch");
     for page in 0..PAGES {
         assert_eq!(touch(&private.pager, page), if changed(page) { page + 5 } else { page });
     }
     assert!(private.resident() <= LOCAL_PAGES_MAX);
-    assert_eq!(private.places().len(), 1, "a fifth of the pages fits the first place");
+    assert_eq!(private.regions().len(), 1, "a fifth of the pages fits the first region");
 }
 
 #[test]
@@ -145,19 +150,19 @@ fn dropped_pages_show_the_region_again() {
 }
 
 #[test]
-fn changed_pages_stay_while_there_is_no_place() {
+fn changed_pages_stay_while_there_is_no_temporary_region() {
     let Some(private) = Private::open(0) else { return };
     (0..PAGES).for_each(|page| private.write(page, page + 1));
     assert!(private.resident() > PAGES / 2, "nothing else holds them");
     for page in 0..PAGES {
         assert_eq!(touch(&private.pager, page), page + 1);
     }
-    assert!(private.places().is_empty());
+    assert!(private.regions().is_empty());
 }
 
 #[test]
 fn pages_that_bypassed_the_tier_are_compressed_when_capacity_runs_out() {
-    // One place holds half of the pages uncompressed. `forget` bypasses the tier, as a scan on a fast link does.
+    // One region holds half of the pages uncompressed. `forget` bypasses the tier, as a scan on a fast link does.
     let options = Options { compresses: true, readahead: Readahead::None, ..options() };
     let Some(private) = Private::open_with(1, &options) else { return };
     let random = |page: u64| (page + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -182,8 +187,8 @@ fn pages_that_bypassed_the_tier_are_compressed_when_capacity_runs_out() {
 #[test]
 fn page_that_is_dropped_during_its_write_gets_no_slot() {
     let pages = PrivatePages::new(Arc::new(Source(Home::written(PAGES))), PAGES);
-    let place = Home::fresh(STRETCH_PAGES);
-    pages.add_region(Arc::new(Source(Arc::clone(&place))), Box::new(Sink(place)), STRETCH_PAGES);
+    let temporary = Home::fresh(STRETCH_PAGES);
+    pages.add_region(Arc::new(Source(Arc::clone(&temporary))), Box::new(Sink(temporary)), STRETCH_PAGES);
     let (source, mut sink) = (PrivateSource(Arc::clone(&pages)), PrivateSink(pages));
     let mut bytes = vec![99; 2 * PAGE];
     sink.expect_write();
@@ -194,7 +199,7 @@ fn page_that_is_dropped_during_its_write_gets_no_slot() {
 }
 
 #[test]
-fn pages_that_a_place_refuses_stay() {
+fn pages_that_a_temporary_region_refuses_stay() {
     let Some(private) = Private::open(usize::MAX) else { return };
     let half = PAGES / 2;
     (0..half).for_each(|page| private.write(page, page + 1));
@@ -219,10 +224,10 @@ fn forgotten_changes_leave_and_come_back() {
 }
 
 #[test]
-fn window_that_is_only_read_needs_no_place() {
+fn window_that_is_only_read_needs_no_temporary_region() {
     let Some(private) = Private::open(usize::MAX) else { return };
     assert!((0..PAGES).all(|page| touch(&private.pager, page) == page));
-    assert!(private.places().is_empty());
+    assert!(private.regions().is_empty());
 }
 
 #[test]
@@ -249,9 +254,9 @@ fn pages_dropped_while_they_leave_show_the_region() {
 }
 
 #[test]
-fn request_for_pages_that_lost_their_places_keeps_to_the_stretches_of_the_region() {
+fn request_for_pages_that_lost_their_slots_keeps_to_the_stretches_of_the_region() {
     let pages = PrivatePages::new(Arc::new(Source(Home::written(2 * STRETCH_PAGES))), 2 * STRETCH_PAGES);
-    // In a place, these pages may have been in one stretch.
+    // In a temporary region, these pages may have been in one stretch.
     let first = STRETCH_PAGES - 4;
     let landing = Mapping::anonymous(8 * PAGE, true).expect("landing");
     BlockingReader::new(PrivateSource(pages).channel())

@@ -40,7 +40,7 @@ struct Leaving {
     first: u64,
     pages: u64,
     /// Where their content is until they have arrived.
-    place: usize,
+    staging_slot: usize,
 }
 
 impl InFlight {
@@ -87,10 +87,10 @@ impl InFlight {
         self.slots[slot.0].as_mut().expect("a slot is used until it is ended").dropped |= pages;
     }
 
-    /// Marks pages as leaving; bit 0 of `pages` is page `first`. `place` is where their content is meanwhile, a number of
-    /// the caller's choice.
-    pub fn leave(&mut self, first: u64, pages: u64, place: usize) {
-        self.leaving.push(Leaving { first, pages, place });
+    /// Marks pages as leaving; bit 0 of `pages` is page `first`. `staging_slot` is where their content is meanwhile, a
+    /// number of the caller's choice.
+    pub fn leave(&mut self, first: u64, pages: u64, staging_slot: usize) {
+        self.leaving.push(Leaving { first, pages, staging_slot });
         for run in self.slots.iter_mut().flatten() {
             run.dropped |= overlap(run.first, first, pages);
         }
@@ -110,11 +110,11 @@ impl InFlight {
         }
     }
 
-    /// Where the content of `page` is while it leaves: the place, and the page's index in it.
+    /// Where the content of `page` is while it leaves: the staging slot, and the page's index in it.
     pub fn leaving(&self, page: u64) -> Option<(usize, u32)> {
         self.leaving.iter().find_map(|leaving| {
             let index = page.checked_sub(leaving.first).filter(|index| *index < 64)?;
-            (leaving.pages >> index & 1 == 1).then_some((leaving.place, index as u32))
+            (leaving.pages >> index & 1 == 1).then_some((leaving.staging_slot, index as u32))
         })
     }
 

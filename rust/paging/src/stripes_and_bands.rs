@@ -17,7 +17,7 @@ pub struct Band {
 
 /// Where a byte is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     /// The extent's index in the region.
     pub extent: u32,
     /// The byte's offset in the extent.
@@ -103,7 +103,7 @@ impl Layout {
     }
 
     /// Where the region's byte `offset` is stored; `None` past the end.
-    pub fn place(&self, offset: u64) -> Option<Place> {
+    pub fn locate(&self, offset: u64) -> Option<Location> {
         let stripe = offset / self.stripe_bytes;
         let rest = offset % self.stripe_bytes;
         let after = self.bands.partition_point(|band| band.first_stripe <= stripe);
@@ -112,7 +112,7 @@ impl Layout {
         let count = band.extents.len() as u64;
         // With a single extent, the band's stripes are contiguous.
         let stretch_stripes = if count == 1 { band.stripes - turn } else { 1 };
-        Some(Place {
+        Some(Location {
             extent: band.extents[(turn % count) as usize],
             offset: turn / count * self.stripe_bytes + rest,
             contiguous: stretch_stripes * self.stripe_bytes - rest,
@@ -190,20 +190,20 @@ mod tests {
             let mut offset = 0;
             while offset < layout.bytes() {
                 let (extent, start) = dealt[(offset / STRIPE) as usize];
-                let place = layout.place(offset).expect("inside");
-                prop_assert_eq!((place.extent, place.offset), (extent, start + offset % STRIPE));
+                let location = layout.locate(offset).expect("inside");
+                prop_assert_eq!((location.extent, location.offset), (extent, start + offset % STRIPE));
                 offset += step;
             }
-            prop_assert_eq!(layout.place(layout.bytes()), None);
+            prop_assert_eq!(layout.locate(layout.bytes()), None);
         }
 
         #[test]
         fn contiguous_bytes_are_contiguous_in_the_extent(layout in layouts(), at in 0u64..1 << 20) {
             let offset = at % layout.bytes();
-            let place = layout.place(offset).expect("inside");
-            prop_assert!(place.contiguous > 0);
-            let last = layout.place(offset + place.contiguous - 1).expect("inside");
-            prop_assert_eq!((last.extent, last.offset), (place.extent, place.offset + place.contiguous - 1));
+            let location = layout.locate(offset).expect("inside");
+            prop_assert!(location.contiguous > 0);
+            let last = layout.locate(offset + location.contiguous - 1).expect("inside");
+            prop_assert_eq!((last.extent, last.offset), (location.extent, location.offset + location.contiguous - 1));
         }
 
         #[test]
@@ -211,7 +211,7 @@ mod tests {
             let mut all = Vec::new();
             for &extent in layout.bands().iter().flat_map(|band| &band.extents) {
                 for (offset, within, len) in layout.parts_of(extent) {
-                    prop_assert_eq!(layout.place(offset), Some(Place { extent, offset: within, contiguous: len }));
+                    prop_assert_eq!(layout.locate(offset), Some(Location { extent, offset: within, contiguous: len }));
                     all.push((offset, offset + len));
                 }
             }

@@ -97,7 +97,7 @@ mod tests {
     const WAITED_US: u64 = 45;
 
     #[derive(Clone, Copy)]
-    enum Place {
+    enum PageState {
         Untouched,
         Uncompressed,
         Tier(u64),
@@ -107,19 +107,19 @@ mod tests {
     /// The microseconds that a trace waits, with a tier of a `fixed` part of the memory or one that finds its size.
     fn waited_us(trace: &[usize], fixed: Option<f64>) -> f64 {
         let mut size = TierSize::default();
-        let mut places = vec![Place::Untouched; trace.iter().max().expect("touches") + 1];
+        let mut states = vec![PageState::Untouched; trace.iter().max().expect("touches") + 1];
         let (mut uncompressed, mut tier) = (VecDeque::new(), BTreeMap::new());
         let (mut entered, mut left, mut waited) = (0, 0, 0.0);
         for &page in trace {
-            match std::mem::replace(&mut places[page], Place::Uncompressed) {
-                Place::Uncompressed => continue,
-                Place::Untouched => {}
-                Place::Tier(at) => {
+            match std::mem::replace(&mut states[page], PageState::Uncompressed) {
+                PageState::Uncompressed => continue,
+                PageState::Untouched => {}
+                PageState::Tier(at) => {
                     tier.remove(&at);
                     size.near_fault(entered - at, LIMIT);
                     waited += NEAR_US;
                 }
-                Place::Away(at) => {
+                PageState::Away(at) => {
                     size.far_fault(left - at, WAITED_US, RATIO as f64, LIMIT);
                     waited += WAITED_US as f64 + FAR_EXTRA_US;
                 }
@@ -128,11 +128,11 @@ mod tests {
             let wanted = fixed.map_or(size, |part| TierSize { part }).pages(LIMIT);
             while uncompressed.len() as u64 + tier.len() as u64 / RATIO > LIMIT {
                 if tier.len() as u64 > wanted * RATIO {
-                    places[tier.pop_first().expect("it is too large").1] = Place::Away(left);
+                    states[tier.pop_first().expect("it is too large").1] = PageState::Away(left);
                     left += 1;
                 } else {
                     let oldest = uncompressed.pop_front().expect("the tier is not all");
-                    places[oldest] = Place::Tier(entered);
+                    states[oldest] = PageState::Tier(entered);
                     tier.insert(entered, oldest);
                     entered += 1;
                 }

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.process
 
 def test_released_postgres_journal_is_signed(site, postgres_server):
     async def formats(released=()):
-        async with closing(await open_shared_journal(postgres_server.place("released"))) as journal:
+        async with closing(await open_shared_journal(postgres_server.location("released"))) as journal:
             await append_all(journal, released)
             return [sealed.batch.format for sealed in await journal.read(Position(0), 100)]
 

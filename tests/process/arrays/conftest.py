@@ -1,11 +1,11 @@
-"""The places that tests load from and save to."""
+"""The locations that tests load from and save to."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.process.arrays.places import Bucket, Folder, s3_server
+from tests.process.arrays.locations import Bucket, Folder, s3_server
 
 pytest.register_assert_rewrite("tests.process.arrays.differential")
 
@@ -19,7 +19,7 @@ def s3_url() -> Iterator[str]:
 
 
 @pytest.fixture(params=["local", "bucket"])
-def place(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Folder:
+def location(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Folder:
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     url = request.getfixturevalue("s3_url") if request.param == "bucket" else None
     cluster = request.getfixturevalue("pool").cluster

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.process.arrays.places import Folder
+from tests.process.arrays.locations import Folder
 from tests.process.arrays.test_loading_folders import folder, only_local, part
 from weft.errors import BadArgument
 
@@ -36,8 +36,8 @@ def iceberg(version: int, data_files: int, delete_files: int = 0, columns: str =
         (HUDI_PARTS | {".hoodie/20.inflight": b"", ".hoodie/20.commit": b"{}"}, [1, 2]),
     ],
 )
-def test_only_current_rows_are_loaded(place: Folder, files: dict[str, bytes], values: list[int]) -> None:
-    assert place.load(folder(place, files))["v"].to_pylist() == values
+def test_only_current_rows_are_loaded(location: Folder, files: dict[str, bytes], values: list[int]) -> None:
+    assert location.load(folder(location, files))["v"].to_pylist() == values
 
 
 @pytest.mark.parametrize(
@@ -52,9 +52,9 @@ def test_only_current_rows_are_loaded(place: Folder, files: dict[str, bytes], va
         (HUDI_PARTS | {".hoodie/20.replacecommit": lines({"partitionToReplaceFileIds": {"": ["f1"]}})}, "replaced"),
     ],
 )
-def test_table_whose_log_cannot_be_applied_is_refused(place: Folder, files: dict[str, bytes], cause: str) -> None:
+def test_table_whose_log_cannot_be_applied_is_refused(location: Folder, files: dict[str, bytes], cause: str) -> None:
     with pytest.raises(BadArgument, match=f"{cause}.*its own library"):
-        place.load(folder(place, files))
+        location.load(folder(location, files))
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,9 @@ def test_table_whose_log_cannot_be_applied_is_refused(place: Folder, files: dict
         ({"2024/a.parquet": part(1), "2024/.hoodie_partition_metadata": b""}, "2024", "Hudi"),
     ],
 )
-def test_part_of_a_table_loads_only_as_it_is(place: Folder, files: dict[str, bytes], inside: str, title: str) -> None:
+def test_part_of_a_table_loads_only_as_it_is(
+    location: Folder, files: dict[str, bytes], inside: str, title: str
+) -> None:
     with pytest.raises(BadArgument, match=f"part of a {title} table.*as_is=True"):
-        place.load(path := folder(place, files) / inside)
-    assert place.load(path, as_is=True)["v"].to_pylist() == [1]
+        location.load(path := folder(location, files) / inside)
+    assert location.load(path, as_is=True)["v"].to_pylist() == [1]

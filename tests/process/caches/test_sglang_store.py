@@ -41,8 +41,8 @@ def rank(pool: Pool, cache: weft.Cache, monkeypatch: pytest.MonkeyPatch) -> Iter
         page, ranks = ctypes.create_string_buffer(b"%d" % number, 64), {"tp_size": 2, "pp_rank": 0, "pp_size": 1}
         config = SimpleNamespace(extra_config=extra, is_mla_model=True, model_name="m", tp_rank=number, **ranks, **more)
         stores.append(store := importlib.import_module("weft.kv.sglang").HiCache(config))
-        places = [ctypes.addressof(page)], [len(page)]
-        store.register_mem_pool_host(SimpleNamespace(layout="l", dtype="d", get_page_buffer_meta=lambda _: places))
+        locations = [ctypes.addressof(page)], [len(page)]
+        store.register_mem_pool_host(SimpleNamespace(layout="l", dtype="d", get_page_buffer_meta=lambda _: locations))
         return store, page
 
     yield make

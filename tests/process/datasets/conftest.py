@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import fsspec
 import pytest
 
-from tests.process.arrays.places import s3_server
+from tests.process.arrays.locations import s3_server
 from tests.process.datasets.web_servers import Nginx, run_nginx
 from weft.client.datasets import filesystem
 

@@ -395,7 +395,7 @@ def test_path_is_the_same_file_on_two_hosts_only_on_the_same_server(
     def name_on(host: str, mount: str) -> bytes:
         monkeypatch.setattr(mount_table, "machine_id", lambda: host)
         monkeypatch.setattr(Path, "read_bytes", lambda _: f"1 0 8:0 / / rw - ext4 /dev/root rw\n2 1 {mount}\n".encode())
-        return mount_table.MountTable().place("/data/train/file").name
+        return mount_table.MountTable().locate("/data/train/file").name
 
     assert (name_on("ada", first) == name_on("bob", second)) == is_same
 

@@ -176,8 +176,8 @@ def map_ring() -> None:
     access, private = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
     at, file = libc.mmap(None, both, access, private, -1, 0), libc.memfd_create(b"ring", 0)
     os.ftruncate(file, size)
-    for place in (at, at + size):
-        assert libc.mmap(place, size, access, mmap.MAP_SHARED | MAP_FIXED, file, 0) == place
+    for position in (at, at + size):
+        assert libc.mmap(position, size, access, mmap.MAP_SHARED | MAP_FIXED, file, 0) == position
     ctypes.memset(at, 7, size)
     more = [content(number) for number in range(1000, 1000 + len(blocks) // 2)]
     check()

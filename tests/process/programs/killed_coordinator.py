@@ -11,8 +11,8 @@ point = Failpoint(sys.argv[1], int(sys.argv[2]))
 open_journal, usual_limits = process.open_journal, process.limits_of
 
 
-async def open_killed(place, directory):
-    return KilledJournal(await open_journal(place, directory), point)
+async def open_killed(location, directory):
+    return KilledJournal(await open_journal(location, directory), point)
 
 
 def limits_of(settings):

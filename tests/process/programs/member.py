@@ -61,17 +61,19 @@ class Load:
         first = index * CHUNKS * CHUNK
         written = [rng.randbytes(CHUNK) for _ in range(CHUNKS)]
         read = [bytearray(CHUNK) for _ in range(CHUNKS)]
-        places = [first + number * CHUNK for number in range(CHUNKS)]
+        positions = [first + number * CHUNK for number in range(CHUNKS)]
         if index % 2:
-            for data, place in zip(written, places, strict=True):
-                self.peer.write_now(self.advert, data, offset=place)
-            self.peer.readv_now([(self.advert, place, into) for place, into in zip(places, read, strict=True)])
+            for data, position in zip(written, positions, strict=True):
+                self.peer.write_now(self.advert, data, offset=position)
+            self.peer.readv_now([(self.advert, position, into) for position, into in zip(positions, read, strict=True)])
         else:
             for moving in [
-                self.peer.write(self.advert, data, offset=at) for data, at in zip(written, places, strict=True)
+                self.peer.write(self.advert, data, offset=at) for data, at in zip(written, positions, strict=True)
             ]:
                 assert moving.wait() == CHUNK
-            for moving in [self.peer.read(self.advert, into, offset=at) for into, at in zip(read, places, strict=True)]:
+            for moving in [
+                self.peer.read(self.advert, into, offset=at) for into, at in zip(read, positions, strict=True)
+            ]:
                 assert moving.wait() == CHUNK
         assert [bytes(one) for one in read] == written, "a read returned other bytes"
 

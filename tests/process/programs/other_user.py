@@ -33,7 +33,7 @@ os.chdir(sys.argv[1])
 os.setgroups([])
 os.setgid(OTHER)
 os.setuid(OTHER)
-for place, content in readable(sys.argv[2:]):
+for location, content in readable(sys.argv[2:]):
     for word in words:
         if word.encode() in content:
-            print(place, word)
+            print(location, word)

@@ -75,8 +75,8 @@ class Worker:
 
     def change(self) -> None:
         """Changes single words, all over the region."""
-        places = self._numbers.integers(0, len(self._words), 300)
-        self._words[places] = self._copy[places] = self._numbers.integers(1, 1 << 62, 300, dtype=np.uint64)
+        positions = self._numbers.integers(0, len(self._words), 300)
+        self._words[positions] = self._copy[positions] = self._numbers.integers(1, 1 << 62, 300, dtype=np.uint64)
 
     def read(self) -> None:
         """Compares a part."""

@@ -85,8 +85,8 @@ def test_private_changes_survive_killed_lender(pool: Pool, repeats: int) -> None
         values = memory.numpy("u8")
         values[:] = words
         wait_until(lambda: memory.stats().counters["bytes_evicted"] > MIB)
-        place = pool.cluster.region(_private_regions(pool)[0])
-        pool.nodes[place.layout.bands[0].extents[0].replicas[0].node_id].child.kill()
+        temporary = pool.cluster.region(_private_regions(pool)[0])
+        pool.nodes[temporary.layout.bands[0].extents[0].replicas[0].node_id].child.kill()
         values += 1
         assert (values == words + 1).all()
         ends_at = time.monotonic() + DEADLINE_S

@@ -15,7 +15,7 @@ import pytest
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, lines_of_program, run_recipe
 from weft.cli.demo.crew import Child
-from weft.client.regions.region_of_other_process import RemotePlace
+from weft.client.regions.region_of_other_process import RemoteRegion
 from weft.jobs.unservable_programs import find_obstacle
 
 pytestmark = [
@@ -113,7 +113,7 @@ def test_other_processes_get_nothing_from_the_socket(pool: Pool) -> None:
     child.line_with("again whole", WHOLE_S)
     names = [line.split("@", 1)[1] for line in Path("/proc/net/unix").read_text().splitlines() if "@weft-run-" in line]
     name = next(name for name in names if name.startswith(f"weft-run-{child.pid}-"))
-    for hello in ({"hello": {}}, {"hello": {"token": "0" * 32}}, {"place": {"size_bytes": 8 * MIB}}):
+    for hello in ({"hello": {}}, {"hello": {"token": "0" * 32}}, {"region": {"size_bytes": 8 * MIB}}):
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as caller:
             caller.settimeout(DEADLINE_S)
             caller.connect(f"\0{name}")
@@ -176,14 +176,14 @@ def test_program_outlives_a_lender_with_replicas(pool: Pool) -> None:
 
 def test_report_that_crosses_a_new_layout_does_not_confirm_it(pool):
     """Otherwise a copy would begin while the program still writes to the old replica alone."""
-    place = RemotePlace(pool.cluster, "place", 8 * MIB, replicas=1, number=0, say=lambda *_: None)
+    region = RemoteRegion(pool.cluster, "region", 8 * MIB, replicas=1, number=0, say=lambda *_: None)
     try:
-        place.set_layout([], [], [], [])
+        region.set_layout([], [], [], [])
         for layouts, is_settled, is_confirmed in ((0, True, False), (1, False, False), (1, True, True)):
-            place.note_state(layouts=layouts, is_settled=is_settled, is_failing=False, refusing=[])
-            assert place.is_settled == is_confirmed
+            region.note_state(layouts=layouts, is_settled=is_settled, is_failing=False, refusing=[])
+            assert region.is_settled == is_confirmed
     finally:
-        place.end()
+        region.end()
 
 
 def test_program_ends_with_its_killed_supervisor(pool: Pool) -> None:

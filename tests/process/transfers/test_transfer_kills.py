@@ -43,13 +43,13 @@ transport, number = sys.argv[3], int(sys.argv[4])
 endpoint = Endpoint.listen(secret=b"tests", transport=transport)
 peer, advert = endpoint.connect(metadata), weft.Advert(advert)
 print("loading", flush=True)
-data, place = bytes([number]) * (1 << 20), number << 20
+data, position = bytes([number]) * (1 << 20), number << 20
 while True:
     try:
-        peer.write_now(advert, data, offset=place, timeout=2)
-        places = [place + (part << 18) for part in range(4)]
+        peer.write_now(advert, data, offset=position, timeout=2)
+        positions = [position + (part << 18) for part in range(4)]
         posted = [peer.write(advert, data[:1 << 18], offset=at, timeout=2) for at in places]
-        peer.writev_now([(advert, place + step, data[:4096]) for step in range(0, 1 << 20, 1 << 16)], timeout=2)
+        peer.writev_now([(advert, position + step, data[:4096]) for step in range(0, 1 << 20, 1 << 16)], timeout=2)
         for one in posted:
             one.wait()
     except Failed:
@@ -101,28 +101,28 @@ class Load:
         self.done += 1
         return True
 
-    def _write(self, form: int, data: bytes, place: int) -> object:
+    def _write(self, form: int, data: bytes, position: int) -> object:
         if form == 0:
-            return self.peer.write_now(self.advert, data, offset=place, timeout=TIMEOUT_S)
+            return self.peer.write_now(self.advert, data, offset=position, timeout=TIMEOUT_S)
         if form == 1:
-            return self.peer.write(self.advert, data, offset=place, timeout=TIMEOUT_S).wait()
+            return self.peer.write(self.advert, data, offset=position, timeout=TIMEOUT_S).wait()
         half = len(data) // 2
-        parts = [(self.advert, place + at, part) for at, part in ((0, data[:half]), (half, data[half:])) if part]
+        parts = [(self.advert, position + at, part) for at, part in ((0, data[:half]), (half, data[half:])) if part]
         return self.peer.writev(parts, timeout=TIMEOUT_S).wait()
 
-    def _read(self, form: int, into: memoryview, place: int) -> object:
+    def _read(self, form: int, into: memoryview, position: int) -> object:
         if form == 0:
-            return self.peer.read_now(self.advert, into, offset=place, timeout=TIMEOUT_S)
-        return self.peer.read(self.advert, into, offset=place, timeout=TIMEOUT_S).wait()
+            return self.peer.read_now(self.advert, into, offset=position, timeout=TIMEOUT_S)
+        return self.peer.read(self.advert, into, offset=position, timeout=TIMEOUT_S).wait()
 
     def _run(self, number: int, rng: random.Random) -> None:
-        place, into = number * SLICE, memoryview(bytearray(SLICE))
+        position, into = number * SLICE, memoryview(bytearray(SLICE))
         while not self._stop.is_set():
             data = rng.randbytes(rng.choice([1, 4096, 70_000, SLICE]))
-            if not self._timed(partial(self._write, rng.randrange(3), data, place)):
+            if not self._timed(partial(self._write, rng.randrange(3), data, position)):
                 continue
             part = into[: len(data)]
-            if self._timed(partial(self._read, rng.randrange(2), part, place)) and part != data:
+            if self._timed(partial(self._read, rng.randrange(2), part, position)) and part != data:
                 self.wrong.append("a read differs from the acknowledged write")
 
     def end(self) -> None:

@@ -51,20 +51,22 @@ def partner(crew: Crew, request: pytest.FixtureRequest) -> Iterator[Partner]:
 
 
 def read_many(partner: Partner, rng: random.Random, model: bytearray) -> None:
-    places = sorted(rng.sample(range(0, SIZE - 4096, 4096), rng.randrange(1, 40)))
-    buffers = [bytearray(rng.randrange(1, 4097)) for _ in places]
+    positions = sorted(rng.sample(range(0, SIZE - 4096, 4096), rng.randrange(1, 40)))
+    buffers = [bytearray(rng.randrange(1, 4097)) for _ in positions]
     read = partner.peer.readv_now if rng.random() < 0.5 else lambda items: partner.peer.readv(items).wait()
-    read([(partner.advert, place, buffer) for place, buffer in zip(places, buffers, strict=True)])
-    for place, buffer in zip(places, buffers, strict=True):
-        assert buffer == model[place : place + len(buffer)]
+    read([(partner.advert, position, buffer) for position, buffer in zip(positions, buffers, strict=True)])
+    for position, buffer in zip(positions, buffers, strict=True):
+        assert buffer == model[position : position + len(buffer)]
 
 
 def write_many(partner: Partner, rng: random.Random, model: bytearray) -> None:
-    places = sorted(rng.sample(range(0, SIZE - 4096, 4096), rng.randrange(1, 40)))
-    pieces = [rng.randbytes(rng.randrange(1, 4097)) for _ in places]
-    partner.peer.writev([(partner.advert, place, piece) for place, piece in zip(places, pieces, strict=True)]).wait()
-    for place, piece in zip(places, pieces, strict=True):
-        model[place : place + len(piece)] = piece
+    positions = sorted(rng.sample(range(0, SIZE - 4096, 4096), rng.randrange(1, 40)))
+    pieces = [rng.randbytes(rng.randrange(1, 4097)) for _ in positions]
+    partner.peer.writev(
+        [(partner.advert, position, piece) for position, piece in zip(positions, pieces, strict=True)]
+    ).wait()
+    for position, piece in zip(positions, pieces, strict=True):
+        model[position : position + len(piece)] = piece
 
 
 @pytest.mark.parametrize("operations", [1_000, pytest.param(5_000, marks=pytest.mark.long)])

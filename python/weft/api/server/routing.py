@@ -43,16 +43,16 @@ class _Template:
     __slots__ = ("by_method", "fixed", "parameters")
 
     def __init__(self, segments: list[str]) -> None:
-        self.fixed = [(place, text) for place, text in enumerate(segments) if not text.startswith("{")]
-        self.parameters = [(place, text[1:-1]) for place, text in enumerate(segments) if text.startswith("{")]
+        self.fixed = [(index, text) for index, text in enumerate(segments) if not text.startswith("{")]
+        self.parameters = [(index, text[1:-1]) for index, text in enumerate(segments) if text.startswith("{")]
         self.by_method: dict[str, Bound] = {}
 
     def match(self, segments: list[str]) -> dict[str, str] | None:
         """The parameters if the path matches, otherwise None."""
-        for place, text in self.fixed:
-            if segments[place] != text:
+        for index, text in self.fixed:
+            if segments[index] != text:
                 return None
-        return {name: segments[place] for place, name in self.parameters}
+        return {name: segments[index] for index, name in self.parameters}
 
 
 class RouteTable:

@@ -59,7 +59,7 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
     strides = [itemsize * math.prod(shape[axis + 1 :]) for axis in range(len(shape))]
     strided: list[Strided] = []
     listed: list[tuple[NDArray[Any], int | None]] = []
-    places: list[tuple[int, int]] = []
+    advanced_axes: list[tuple[int, int]] = []
     for number, item, axis in _with_axes(items, len(shape)):
         if item is None:
             strided.append(Strided(1, 0))
@@ -72,14 +72,14 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
                 base += _position(item, axis, shape[axis]) * strides[axis]
             else:
                 listed += _integer_arrays(item, axis, shape)
-            places.append((number, len(strided)))
+            advanced_axes.append((number, len(strided)))
     axes: list[Axis] = list(strided)
     result = [axis.length for axis in strided]
     if has_arrays:
         offsets = _offsets(listed, shape, strides)
-        place = places[0][1] if places[-1][0] - places[0][0] == len(places) - 1 else 0
-        axes.insert(place, offsets.reshape(-1))
-        result[place:place] = offsets.shape
+        result_axis = advanced_axes[0][1] if advanced_axes[-1][0] - advanced_axes[0][0] == len(advanced_axes) - 1 else 0
+        axes.insert(result_axis, offsets.reshape(-1))
+        result[result_axis:result_axis] = offsets.shape
     return Selection(tuple(result), is_scalar, has_arrays, base, *_merged(axes, itemsize))
 
 

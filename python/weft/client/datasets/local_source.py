@@ -5,7 +5,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 
-from weft.client.datasets.mount_table import Place, mount_table
+from weft.client.datasets.mount_table import Location, mount_table
 from weft.client.datasets.source import VERSION_BYTES, Info, Source, digest
 from weft.client.datasets.statx import Attributes, fstat_at_server
 
@@ -17,7 +17,7 @@ class LocalSource(Source):
 
     def identify(self, path: str) -> bytes:
         """See `Source`."""
-        return mount_table().place(path).name
+        return mount_table().locate(path).name
 
     def real_path(self, path: str) -> str:
         """See `Source`."""
@@ -44,13 +44,13 @@ class _LocalFile:
     def __init__(self, path: str) -> None:
         # Opening a named pipe must not wait for its writer.
         self._file = open(path, "rb", 0, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK))  # noqa: SIM115
-        self._place = mount_table().place(os.readlink(f"/proc/self/fd/{self._file.fileno()}"))  # noqa: PTH115
+        self._location = mount_table().locate(os.readlink(f"/proc/self/fd/{self._file.fileno()}"))  # noqa: PTH115
         # The kernel's readahead would fetch blocks that other hosts have claimed.
         with suppress(OSError):
             os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
 
     def stat(self, *, is_exact: bool = True) -> Info:
-        return _info(self._place, (fstat_at_server if is_exact else os.fstat)(self._file.fileno()))
+        return _info(self._location, (fstat_at_server if is_exact else os.fstat)(self._file.fileno()))
 
     def read_into(self, offset: int, into: memoryview) -> int:
         done = 0
@@ -62,13 +62,13 @@ class _LocalFile:
         self._file.close()
 
 
-def _info(place: Place, found: Attributes | os.stat_result, target: bytes = b"") -> Info:
+def _info(location: Location, found: Attributes | os.stat_result, target: bytes = b"") -> Info:
     # Renaming a folder changes no time of its files, so the inode is needed. sshfs makes one up on each host.
-    inode = None if place.kind == "fuse.sshfs" else found.st_ino
+    inode = None if location.kind == "fuse.sshfs" else found.st_ino
     fields = found.st_size, found.st_mtime_ns, found.st_ctime_ns
-    return Info(found.st_mode, *fields, digest(place.name, inode, fields, size=VERSION_BYTES), target)
+    return Info(found.st_mode, *fields, digest(location.name, inode, fields, size=VERSION_BYTES), target)
 
 
 def _info_at(path: str, found: os.stat_result) -> Info:
     target = os.readlink(os.fsencode(path)) if stat.S_ISLNK(found.st_mode) else b""  # noqa: PTH115 - it keeps every byte.
-    return _info(mount_table().place(path) if stat.S_ISREG(found.st_mode) else Place(b"", ""), found, target)
+    return _info(mount_table().locate(path) if stat.S_ISREG(found.st_mode) else Location(b"", ""), found, target)

@@ -27,7 +27,7 @@ _SELECTS_CONTENT: Final = re.compile(r"\b(?:mds_namespace|snapshot)=[^,]*")
 """Options of CephFS and SMB."""
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """A path's name in the cluster, and the type of its file system."""
 
     name: bytes
@@ -80,12 +80,12 @@ class MountTable:
         if _MOUNTINFO.read_bytes() != self._text:
             self._read()
 
-    def place(self, path: str) -> Place:
+    def locate(self, path: str) -> Location:
         """Where an absolute path is. Links are not followed, since that would ask a file server."""
         mount = self._mount_of(path)
         if mount.kind == "autofs" and os.access(f"{path}/.", os.F_OK):  # That has mounted it.
             mount = self._mount_of(path)
-        return Place(mount.name + os.fsencode(path.removeprefix(mount.point.rstrip("/")).rstrip("/")), mount.kind)
+        return Location(mount.name + os.fsencode(path.removeprefix(mount.point.rstrip("/")).rstrip("/")), mount.kind)
 
     def _mount_of(self, path: str) -> _Mount:
         with self._lock:

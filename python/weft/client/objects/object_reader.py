@@ -29,7 +29,7 @@ class ObjectReader(io.RawIOBase):
         self.name = name
         self.size = size_bytes
         self._read_chunk = read_chunk
-        self._place = 0
+        self._position = 0
         self._chunks: OrderedDict[int, bytearray] = OrderedDict()
 
     def readable(self) -> bool:
@@ -42,25 +42,25 @@ class ObjectReader(io.RawIOBase):
 
     def tell(self) -> int:
         """The offset of the next byte."""
-        return self._place
+        return self._position
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         """Go to another offset, also beyond the end."""
-        begin = {os.SEEK_SET: 0, os.SEEK_CUR: self._place, os.SEEK_END: self.size}.get(whence)
+        begin = {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self.size}.get(whence)
         if begin is None or begin + offset < 0:
             raise BadArgument(f"an object of {self.size} bytes has no offset {offset} (whence {whence})")
-        self._place = begin + offset
-        return self._place
+        self._position = begin + offset
+        return self._position
 
     def readinto(self, buffer: Buffer, /) -> int:
         """Fill a buffer as far as the current chunk reaches."""
         into = memoryview(buffer).cast("B")
-        if self._place >= self.size or not into:
+        if self._position >= self.size or not into:
             return 0
-        index, start = divmod(self._place, CHUNK_BYTES)
+        index, start = divmod(self._position, CHUNK_BYTES)
         part = memoryview(self._chunk(index))[start : start + len(into)]
         into[: len(part)] = part
-        self._place += len(part)
+        self._position += len(part)
         return len(part)
 
     def _chunk(self, index: int) -> bytearray:

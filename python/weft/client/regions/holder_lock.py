@@ -28,7 +28,7 @@ from typing import Final
 from weft.runtime.child_process import boot_id
 
 # The first that can be written is used.
-_PLACES: Final = (Path("/run/lock"), Path("/var/tmp"), Path("/dev/shm"))  # noqa: S108
+_ROOTS: Final = (Path("/run/lock"), Path("/var/tmp"), Path("/dev/shm"))  # noqa: S108
 # Closing any descriptor of a file drops the process's record locks on it, so a process never opens its own files twice.
 _held: set[str] = set()
 _FOLDER: Final = "weft-attachments"
@@ -129,15 +129,15 @@ def all_abandoned() -> list[str]:
     """Every attachment and region that processes of this user have abandoned here. Root sees those of all users."""
     users = "*" if os.getuid() == 0 else str(os.getuid())
     names = (f"{_FOLDER}-{users}-{boot_id()}", f"{_FOLDER}-{users}")
-    folders = [folder for place in _PLACES for name in names for folder in _find(place, name)]
+    folders = [folder for root in _ROOTS for name in names for folder in _find(root, name)]
     found = {path.name: path for folder in folders for path in _find(folder, "[!.]*")}
     return sorted(key for key, path in found.items() if key not in _held and _is_unlocked(path))
 
 
 def forget(attachment_id: str) -> None:
     """Remove the files of an abandoned attachment, which the coordinator has closed."""
-    for place in _PLACES:
-        for path in _find(place, f"{_FOLDER}-*/{attachment_id}"):
+    for root in _ROOTS:
+        for path in _find(root, f"{_FOLDER}-*/{attachment_id}"):
             if attachment_id not in _held and _is_unlocked(path):
                 with contextlib.suppress(OSError):
                     path.unlink()
@@ -183,4 +183,4 @@ def _paths_of(attachment_id: str) -> list[Path]:
     """
     folder = f"{_FOLDER}-{os.getuid()}"
     now = f"{folder}-{boot_id()}"
-    return [place / (folder if place == _PLACES[-1] else now) / attachment_id for place in _PLACES]
+    return [root / (folder if root == _ROOTS[-1] else now) / attachment_id for root in _ROOTS]

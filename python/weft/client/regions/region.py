@@ -25,7 +25,7 @@ from weft.client.regions.coordinator_lease import CoordinatorLease, release_quie
 from weft.client.regions.deletion import fence_deleted
 from weft.client.regions.holder_lock import forget, is_abandoned
 from weft.client.regions.inherited_leases import is_left_to_descendants
-from weft.client.regions.private_page_storage import serve_places
+from weft.client.regions.private_page_storage import serve_temporary_regions
 from weft.client.regions.region_layout import bands_of, copies_of, lenders_of, replicas_of
 from weft.client.regions.temporary_regions import end_abandoned_regions
 from weft.dataplane import RegionMemory
@@ -246,7 +246,7 @@ class Region(FixedAttributes):
             raise
         session.attachments.add(attachment)
         if (pages := memory.private_pages()) is not None:
-            serve_places(self.name, pages, self._place_maker(opened.attachment_id))
+            serve_temporary_regions(self.name, pages, self._region_maker(opened.attachment_id))
         return attachment
 
     def seal(self) -> Self:
@@ -308,12 +308,12 @@ class Region(FixedAttributes):
         fence_deleted(self._session, self._info)
         self._session.ask(self._session.coordinator.await_deletion(self.name, region_id=self._info.region_id))
 
-    def _place_maker(self, attachment_id: str) -> Callable[[int], Attachment]:
+    def _region_maker(self, attachment_id: str) -> Callable[[int], Attachment]:
         """Return a function that attaches a new temporary region for changed pages of a private attachment."""
         session, numbers = self._session, itertools.count(1)
         replicas = 1 if self._info.has_default_replicas else self._info.replicas
 
-        def make_place(size_bytes: int) -> Attachment:
+        def make_region(size_bytes: int) -> Attachment:
             number = next(numbers)
             if number == 1:
                 end_abandoned_regions(session)
@@ -321,11 +321,11 @@ class Region(FixedAttributes):
             planned = session.coordinator.plan_region(
                 name, size_bytes, replicas=replicas, temporary=True, borrower=socket.gethostname()
             )
-            place = Region(session, session.ask(planned)).attach("exclusive", local=LOCAL_BYTES_MIN)
-            place.memory.discard_at_end()
-            return place
+            attachment = Region(session, session.ask(planned)).attach("exclusive", local=LOCAL_BYTES_MIN)
+            attachment.memory.discard_at_end()
+            return attachment
 
-        return make_place
+        return make_region
 
     def _left_by_earlier_cell(self) -> Attachment | None:
         """The attachment that an earlier cell of a notebook left open, or that arrays keep open after its block."""

@@ -34,7 +34,7 @@ Say = Callable[[str, Mapping[str, Any]], None]
 _RELEASE_TIMEOUT_S: Final = 5.0
 
 
-class RemotePlace:
+class RemoteRegion:
     """The region's memory, as its lease sees it: it passes on what the lease's thread learns."""
 
     def __init__(
@@ -50,7 +50,7 @@ class RemotePlace:
     ) -> None:
         """Make the region. Raises as `Region.attach` does.
 
-        `number` tells the places of a job apart. The result of `job` is sent with each report.
+        `number` tells the temporary regions of a job apart. The result of `job` is sent with each report.
         """
         self.region = name
         self.closed = False
@@ -66,7 +66,7 @@ class RemotePlace:
         lenders = self._lease.transports.lenders(prefer_loopback(endpoint_records(opened.endpoints)))
         cluster_id = session.ask(session.coordinator.cluster_id())
         tls = config.read_tls(os.environ)
-        place = {
+        info = {
             "size_bytes": self.size_bytes,
             "cluster_id": list(cluster_id),
             "secret": list(session.secret),
@@ -87,10 +87,10 @@ class RemotePlace:
             },
         }
         self._renewal = start_renewal(self, self._lease, lenders)
-        say("place", place)
+        say("region", info)
 
     def report(self, use: Mapping[str, int], local_bytes: int) -> None:
-        """Take what the lease's thread reports next: the memory of the whole job, with one of its places."""
+        """Take what the lease's thread reports next: the memory of the whole job, with one of its regions."""
         compressed = CompressedUse(
             size_bytes=use["compressed_bytes"],
             memory_bytes=use["compressed_memory_bytes"],

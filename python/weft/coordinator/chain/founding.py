@@ -100,15 +100,15 @@ def _parse_members(formatted: Sequence[str]) -> list[ChainMember]:
             "prints on each machine",
             variable="MEMBER",
         )
-    places = [host_and_port(member) for member in members]
-    places += [(host, member.engine_port) for (host, _), member in zip(places, members, strict=True)]
-    if len(set(places)) < len(places) or len({member.key for member in members}) < len(members):
+    locations = [host_and_port(member) for member in members]
+    locations += [(host, member.engine_port) for (host, _), member in zip(locations, members, strict=True)]
+    if len(set(locations)) < len(locations) or len({member.key for member in members}) < len(members):
         raise Misconfigured(
             "each member needs its own key and its own two ports; on a cloned machine, delete machine.key in its data "
             "directory, and run `weft chain key` again",
             variable="MEMBER",
         )
-    if len({config.is_loopback(host) for host, _ in places}) > 1:
+    if len({config.is_loopback(host) for host, _ in locations}) > 1:
         raise Misconfigured(
             "other machines cannot reach a loopback address; pass --host to `weft chain key`", variable="MEMBER"
         )

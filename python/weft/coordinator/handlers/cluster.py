@@ -76,13 +76,13 @@ class ClusterHandlers:
         """Every node, in order. Other requests get their turn in between, since ten thousand nodes take a while."""
         members: list[MemberBody] = []
         troubles = self._reachability.troubles
-        for place, node in enumerate(sorted(self._writer.state.nodes.values(), key=_order), start=1):
+        for position, node in enumerate(sorted(self._writer.state.nodes.values(), key=_order), start=1):
             silence_ms, peers = self._beats.silence_ms(node.node_id), self._distances.of(node.node_id)
             status, trouble = self._beats.standing(node).status, troubles.get(node.node_id, "")
             heard = self._beats.heard.get(node.node_id)
             counters = heard.counters if heard is not None else None
             members.append(member_to_body(node, status, silence_ms, peers, trouble, counters))
-            if place % _AT_ONCE == 0:
+            if position % _AT_ONCE == 0:
                 await asyncio.sleep(0)
         return members
 

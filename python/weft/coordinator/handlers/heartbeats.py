@@ -184,14 +184,14 @@ class HeartbeatHandlers:
 
         One that is silent or offline may be gone, and one that lends nothing may be about to stop too.
         """
-        place = (held.region.region_id, held.extent.index)
+        extent_key = (held.region.region_id, held.extent.index)
         departures = self._extents.departure_watch.departures
         others = (
             one
             for one in held.extent.replicas
             if one.node_id != node_id and one.node_id not in silent and departures.is_confirmed(node_id, one.node_id)
         )
-        return all(is_provisional(self._beats.reports, other, place) or not self._stays(other) for other in others)
+        return all(is_provisional(self._beats.reports, other, extent_key) or not self._stays(other) for other in others)
 
     def _stays(self, replica: Replica) -> bool:
         node = self._writer.state.nodes.get(replica.node_id)
@@ -208,8 +208,8 @@ class HeartbeatHandlers:
     def _source(self, held: AssignedExtent) -> ExtentSource:
         """Where a node gets the content of its copy: from the replicas that equal the first."""
         assert held.copy is not None, "only a copy has a source"
-        place = (held.region.region_id, held.extent.index)
-        torn = {one: self._beats.torn_mark(one, place) for one in held.extent.replicas}
+        extent_key = (held.region.region_id, held.extent.index)
+        torn = {one: self._beats.torn_mark(one, extent_key) for one in held.extent.replicas}
         mark = torn[held.extent.primary]
         replicas: list[tuple[str, str]] = [
             (one.node_id, format_incarnation(one.incarnation)) for one in held.extent.replicas if torn[one] == mark

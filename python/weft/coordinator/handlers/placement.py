@@ -161,16 +161,16 @@ class JobHandlers:
     async def show_availability(self, _: Call) -> Availability:
         """GET /v2/catalog/availability."""
         found = find_models(self._observations.pools, self._roster.aside())
-        replicated = sum(1 for places in found if len(places.nodes) > 1)
+        replicated = sum(1 for model in found if len(model.nodes) > 1)
         return Availability(
             models=[
                 ModelAvailability(
-                    model_id=places.model_id,
-                    nodes=list(places.nodes),
-                    total_nodes=len(places.nodes),
-                    total_capacity=places.capacity,
+                    model_id=model.model_id,
+                    nodes=list(model.nodes),
+                    total_nodes=len(model.nodes),
+                    total_capacity=model.capacity,
                 )
-                for places in found
+                for model in found
             ],
             total_models=len(found),
             replicated_models=replicated,

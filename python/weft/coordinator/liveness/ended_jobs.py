@@ -46,7 +46,7 @@ class EndedJobs:
         cause = lost if region.lost_extents else _unreachable(region, unusable)
         self._ended.append(_Ended(job, holder, region, self._clock.now_ms(), self._clock.monotonic_ms(), cause))
         if len(self._ended) > _KEPT_MAX:
-            del self._ended[next((place for place, one in enumerate(self._ended) if one.cause is None), 0)]
+            del self._ended[next((index for index, one in enumerate(self._ended) if one.cause is None), 0)]
 
     def see(self, event: Event) -> None:
         """Follow the log, for lenders that restart between the end of a job and the removal of its region."""

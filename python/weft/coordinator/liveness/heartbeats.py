@@ -328,10 +328,10 @@ class Heartbeats:
             await writer.submit(command, internal_cause(f"beat:{node_id}"))
             self._check_incarnation(node_id, incarnation)
 
-    def torn_mark(self, replica: Replica, place: tuple[RegionId, int]) -> int:
+    def torn_mark(self, replica: Replica, extent_key: tuple[RegionId, int]) -> int:
         """What a node reports for an extent whose last flush was interrupted; 0 if it was not."""
         report = self._reports.get(replica.node_id)
-        return report.torn.get(place, 0) if report is not None and report.incarnation == replica.incarnation else 0
+        return report.torn.get(extent_key, 0) if report is not None and report.incarnation == replica.incarnation else 0
 
     def answer(self, node_id: NodeId) -> None:
         """Answer a node's waiting heartbeat because of news other than a change of its target."""

@@ -78,5 +78,5 @@ class Refusals:
 
     def _alone_has_flushed(self, region: Region, extent: Extent, replica: Replica) -> bool:
         """Whether only this replica has the flushed content of an extent. Others may be provisional."""
-        reports, place = self._beats.reports, (region.region_id, extent.index)
-        return [one for one in extent.replicas if not is_provisional(reports, one, place)] == [replica]
+        reports, extent_key = self._beats.reports, (region.region_id, extent.index)
+        return [one for one in extent.replicas if not is_provisional(reports, one, extent_key)] == [replica]

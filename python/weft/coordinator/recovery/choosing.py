@@ -103,8 +103,8 @@ class LogBranches:
 
     @contextlib.asynccontextmanager
     async def _compare(self, looked: Looked) -> AsyncIterator[tuple[Journal, LogComparison, list[Branch]]]:
-        place, directory = self._settings.journal, self._settings.data_dir
-        journal = await open_journal(place, directory)
+        location, directory = self._settings.journal, self._settings.data_dir
+        journal = await open_journal(location, directory)
         kept = [self._open_kept(path) for path in sorted(self._folder.glob("*/"))]
         try:
             comparison = LogComparison(
@@ -157,11 +157,11 @@ class LogBranches:
 
     async def _restore(self, chosen: Branch, report: OnProgress) -> Restored:
         """Rebuild the log with this branch, from the layers, the branches kept aside and the old journal."""
-        place, directory = self._settings.journal, self._settings.data_dir
+        location, directory = self._settings.journal, self._settings.data_dir
         sources: list[Layer] = [*self._layers, *map(self._open_kept, sorted(self._folder.glob("*/")))]
         copy = directory / f"{UNFINISHED}.old"
         try:
-            if not place.is_shared:
+            if not location.is_shared:
                 copy_journal(directory, copy, is_repaired=False)
                 old = SqliteJournal(copy)
                 # A trimmed journal is of no use without the snapshot before it.
@@ -170,7 +170,7 @@ class LogBranches:
                 sources.append(JournalLayer(old, self._key, "the old journal", snapshot))
             return await restore_from_layers(
                 sources,
-                place,
+                location,
                 directory,
                 self._snapshots,
                 self._key,

@@ -184,17 +184,17 @@ class OfflineLedger:
 
     async def authenticate(self, *, forced: bool) -> None:
         """Sign the log with this secret from now on. With `forced`, also a log that does not verify under it."""
-        place, snapshots = self._settings.journal, self._snapshots()
-        shared = await open_shared_journal(place) if place.is_shared else None
-        async with closing(shared or await open_journal(place, self._settings.data_dir)) as opened:
+        location, snapshots = self._settings.journal, self._snapshots()
+        shared = await open_shared_journal(location) if location.is_shared else None
+        async with closing(shared or await open_journal(location, self._settings.data_dir)) as opened:
             if shared is not None:
-                await check_filled(shared, await read_filling(shared), place.shown)
-                await AcknowledgedTail(self._settings.data_dir, place).check(shared)
+                await check_filled(shared, await read_filling(shared), location.shown)
+                await AcknowledgedTail(self._settings.data_dir, location).check(shared)
             journal = self._authenticated(opened)
             with self._show_progress() as (report, _):
                 target = await replay_journal(opened if forced else journal, snapshots, report)
             if target.state.ledger is None:
-                raise JournalFailed(f"{place.shown} holds no log; a new one is authenticated from its start")
+                raise JournalFailed(f"{location.shown} holds no log; a new one is authenticated from its start")
             if not journal.is_authenticated:
                 ClusterKeys(self._settings.keyring).check(target.state)
                 await self._begin_term(journal, target, ())
@@ -206,8 +206,8 @@ class OfflineLedger:
 
     async def begin(self) -> None:
         """Begin a new, empty log. The old journal of this disk is kept under another name."""
-        place, directory, snapshots = self._settings.journal, self._settings.data_dir, self._snapshots()
-        if place.is_shared:
+        location, directory, snapshots = self._settings.journal, self._settings.data_dir, self._snapshots()
+        if location.is_shared:
             aside, list_aside = await self._begin_shared(snapshots)
             old = f"the old snapshots are in {aside}"
         else:
@@ -221,18 +221,18 @@ class OfflineLedger:
 
     async def _begin_shared(self, snapshots: SnapshotFolder) -> tuple[str, str]:
         """Begin a log in an empty shared journal. Returns where this disk's old snapshots and cursors are."""
-        place = self._settings.journal
-        async with closing(await open_shared_journal(place)) as journal:
+        location = self._settings.journal
+        async with closing(await open_shared_journal(location)) as journal:
             if tail := await journal.tail():
                 raise JournalFailed(
-                    f"{place.shown} holds a log up to position {tail}, which others may be writing; choose another "
+                    f"{location.shown} holds a log up to position {tail}, which others may be writing; choose another "
                     "name in it for a new one",
-                    path=place.shown,
+                    path=location.shown,
                     position=tail,
                 )
             # First, because once the log has begun, this command cannot be repeated.
             kept = await leave_old_log(self._settings.data_dir, snapshots)
-            AcknowledgedTail(self._settings.data_dir, place).forget()
+            AcknowledgedTail(self._settings.data_dir, location).forget()
             await self._found(journal)
             return kept
 
@@ -242,15 +242,15 @@ class OfflineLedger:
         A file cannot be replayed if it is damaged, and also after an earlier rebuild was killed: a journal is not
         opened beside an unfinished one.
         """
-        place, directory, keyring = self._settings.journal, self._settings.data_dir, self._settings.keyring
-        if place.is_shared or not forced:
+        location, directory, keyring = self._settings.journal, self._settings.data_dir, self._settings.keyring
+        if location.is_shared or not forced:
             try:
-                restored = await restore_from_journal(place, directory, snapshots, keyring, report)
-                if place.is_shared and forced:
-                    AcknowledgedTail(directory, place).forget()
+                restored = await restore_from_journal(location, directory, snapshots, keyring, report)
+                if location.is_shared and forced:
+                    AcknowledgedTail(directory, location).forget()
                 return restored
             except JournalFailed as error:
-                if place.is_shared or isinstance(error, JournalLocked):
+                if location.is_shared or isinstance(error, JournalLocked):
                     raise
         return await salvage_journal(directory, snapshots, keyring, report, forced=forced)
 

@@ -50,7 +50,7 @@ from weft.ledger.journal.sqlite import FILE_NAME, UNFINISHED
 from weft.ledger.journal.tail_note import Tail
 from weft.model.errors import JournalDamaged, JournalFailed, SnapshotDamaged
 from weft.model.ids import ClusterId, Position
-from weft.model.journal_address import JournalKind, JournalPlace
+from weft.model.journal_address import JournalKind, JournalLocation
 from weft.model.keyring import Keyring
 from weft.model.signing_keys import SigningKey
 from weft.runtime.closing import closing
@@ -79,7 +79,7 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True):
 
 async def restore_from_layers(
     layers: Sequence[Layer],
-    place: JournalPlace,
+    location: JournalLocation,
     directory: Path,
     snapshots: SnapshotFolder,
     key: SigningKey,
@@ -96,12 +96,14 @@ async def restore_from_layers(
     forks. A log is refused if it lacks the batch `acknowledged`, or batches that this disk knows to be acknowledged.
     `forced` accepts it anyway.
     """
-    if place.kind is JournalKind.MEMORY:
+    if location.kind is JournalKind.MEMORY:
         raise JournalFailed(
-            "an in-memory journal cannot be rebuilt: it is lost when its process exits", path=place.shown
+            "an in-memory journal cannot be rebuilt: it is lost when its process exits", path=location.shown
         )
-    if place.is_shared:
-        return await _fill_shared(layers, place, directory, snapshots, key, report, cluster_id, chosen, forced=forced)
+    if location.is_shared:
+        return await _fill_shared(
+            layers, location, directory, snapshots, key, report, cluster_id, chosen, forced=forced
+        )
 
     async def fill(target: JournalTarget) -> None:
         await rebuild_from_layers(layers, (key.public,), target, report, cluster_id=cluster_id, chosen=chosen)
@@ -195,22 +197,22 @@ async def leave_old_log(directory: Path, snapshots: SnapshotFolder) -> tuple[str
 
 
 async def restore_from_journal(
-    place: JournalPlace, directory: Path, snapshots: SnapshotFolder, keyring: Keyring, report: OnProgress
+    location: JournalLocation, directory: Path, snapshots: SnapshotFolder, keyring: Keyring, report: OnProgress
 ) -> Restored:
     """Replay a journal from its beginning without using snapshots, and write a new snapshot.
 
     Raises `JournalDamaged`, naming the first position that is wrong.
     """
-    shared = await open_shared_journal(place) if place.is_shared else None
+    shared = await open_shared_journal(location) if location.is_shared else None
     if shared is None:
         finish_exchange_if_any(directory, snapshots)
-    async with closing(shared or await open_journal(place, directory)) as journal:
+    async with closing(shared or await open_journal(location, directory)) as journal:
         if shared is not None:
-            await check_filled(shared, await read_filling(shared), place.shown)
-        verified = AuthenticatedJournal(journal, lambda: keyring, is_shared=place.is_shared)
+            await check_filled(shared, await read_filling(shared), location.shown)
+        verified = AuthenticatedJournal(journal, lambda: keyring, is_shared=location.is_shared)
         target = await replay_journal(verified, snapshots, with_end(report, await journal.tail()))
         if target.state.ledger is None:
-            raise JournalDamaged(f"{place.shown} holds nothing to rebuild from", path=place.shown, position=1)
+            raise JournalDamaged(f"{location.shown} holds nothing to rebuild from", path=location.shown, position=1)
         snapshots.open()
         await asyncio.to_thread(lambda: snapshots.replace_all(describe(target.state, target.answered)))
         return describe_restored(target, "")
@@ -231,7 +233,7 @@ async def replay_journal(
 
 async def _fill_shared(
     layers: Sequence[Layer],
-    place: JournalPlace,
+    location: JournalLocation,
     directory: Path,
     snapshots: SnapshotFolder,
     key: SigningKey,
@@ -241,13 +243,13 @@ async def _fill_shared(
     *,
     forced: bool,
 ) -> Restored:
-    async with closing(await open_shared_journal(place)) as journal:
+    async with closing(await open_shared_journal(location)) as journal:
         tail, until = await journal.tail(), await read_filling(journal)
         if tail > 0 and tail >= until:
             raise JournalFailed(
-                f"{place.shown} holds a log up to position {tail}, which others may be writing; "
+                f"{location.shown} holds a log up to position {tail}, which others may be writing; "
                 "choose another name in it to rebuild into, or rebuild from the journal",
-                path=place.shown,
+                path=location.shown,
                 position=tail,
             )
         # A dry run first, so that a shared journal is not filled with half a log.
@@ -257,20 +259,20 @@ async def _fill_shared(
         end = seen.state.marks.position
         if end < tail or (end < until and not forced):
             raise JournalFailed(
-                f"an earlier rebuild has filled {place.shown} up to position {tail} of {until}, and {names} hold the "
-                f"log only up to {end}; rebuild from the same layers as before"
+                f"an earlier rebuild has filled {location.shown} up to position {tail} of {until}, and {names} hold "
+                f"the log only up to {end}; rebuild from the same layers as before"
                 + ("" if end < tail else ", or discard the missing batches with --force"),
-                path=place.shown,
+                path=location.shown,
                 position=end + 1,
             )
         list_aside = await check_rebuilt(directory, seen.state, None, key, names, forced=forced)
 
         async def refuse_to_empty() -> Journal:
             raise JournalFailed(
-                f"batches written to {place.shown} cannot be removed from here; empty it manually and rebuild again"
+                f"batches written to {location.shown} cannot be removed from here; empty it manually and rebuild again"
             )
 
-        target = ResumedTarget(journal, refuse_to_empty, tail, lambda: announce_filling(journal, end), place.shown)
+        target = ResumedTarget(journal, refuse_to_empty, tail, lambda: announce_filling(journal, end), location.shown)
         await rebuild_from_layers(
             layers, (key.public,), target, report, cluster_id=cluster_id, chosen=chosen, base=seen.began_at
         )

@@ -14,7 +14,7 @@ from weft.runtime.interfaces import Clock
 EXTENT_MOVES_MAX: Final = 4
 """Extents that move at once to be nearer or to make room: few, so that most of the network stays free for programs."""
 
-Place = tuple[RegionId, int]
+ExtentKey = tuple[RegionId, int]
 
 _EVERY_MS: Final = 5_000
 """As often as programs report what they read."""
@@ -35,22 +35,22 @@ class Moves:
         self._faults = faults
         self._clock = clock
         self._enabled = enabled
-        self._wanted: dict[Place, tuple[Move, int]] = {}
-        self._resting: dict[Place, int] = {}
+        self._wanted: dict[ExtentKey, tuple[Move, int]] = {}
+        self._resting: dict[ExtentKey, int] = {}
         self._next_at_ms = 0
         self.relieved: RelievedNodes = {}
         """The nodes that regions must not move to, as of the last plan."""
 
     @property
-    def wanted(self) -> Mapping[Place, Move]:
+    def wanted(self) -> Mapping[ExtentKey, Move]:
         """The moves, by region and extent."""
-        return {place: move for place, (move, _) in self._wanted.items()}
+        return {extent_key: move for extent_key, (move, _) in self._wanted.items()}
 
-    def end(self, place: Place) -> None:
+    def end(self, extent_key: ExtentKey) -> None:
         """Forget a move: its source was given up, or its target failed."""
-        self._wanted.pop(place, None)
+        self._wanted.pop(extent_key, None)
 
-    def plan(self, state: State, silent: frozenset[NodeId], paused: Set[Place]) -> list[RegionId]:
+    def plan(self, state: State, silent: frozenset[NodeId], paused: Set[ExtentKey]) -> list[RegionId]:
         """Choose new moves every few seconds; returns their regions. Extents in `paused` stay where they are."""
         now_ms = self._clock.monotonic_ms()
         if not self._enabled or now_ms < self._next_at_ms:
@@ -61,9 +61,9 @@ class Moves:
         under_way = sum(not _has_arrived(state, move) for move, _ in self._wanted.values())
         chosen = []
         for move in self._missing(state, silent, paused):
-            place = (move.region_id, move.index)
-            if place not in self._wanted and under_way < EXTENT_MOVES_MAX:
-                self._wanted[place] = (move, now_ms + _MS_MAX)
+            extent_key = (move.region_id, move.index)
+            if extent_key not in self._wanted and under_way < EXTENT_MOVES_MAX:
+                self._wanted[extent_key] = (move, now_ms + _MS_MAX)
                 under_way += 1
                 chosen.append(move.region_id)
         return chosen
@@ -73,21 +73,21 @@ class Moves:
 
         A move lasts as long as its content is copied.
         """
-        self._resting = {place: until_ms for place, until_ms in self._resting.items() if until_ms > now_ms}
-        for place, (move, until_ms) in list(self._wanted.items()):
+        self._resting = {extent_key: until_ms for extent_key, until_ms in self._resting.items() if until_ms > now_ms}
+        for extent_key, (move, until_ms) in list(self._wanted.items()):
             if _is_pointless(state, silent, move):
-                del self._wanted[place]
+                del self._wanted[extent_key]
             elif _is_filling(state, move):
-                self._wanted[place] = (move, now_ms + _MS_MAX)
+                self._wanted[extent_key] = (move, now_ms + _MS_MAX)
             elif until_ms <= now_ms:
-                del self._wanted[place]
-                self._resting[place] = now_ms + _REST_MS
+                del self._wanted[extent_key]
+                self._resting[extent_key] = now_ms + _REST_MS
 
     def is_idle(self, state: State, silent: frozenset[NodeId]) -> bool:
         """Whether no extent should move, also in the eyes of a coordinator that starts anew."""
         return not self._enabled or not any(self._planned(state, silent, frozenset()))
 
-    def _missing(self, state: State, silent: frozenset[NodeId], paused: Set[Place]) -> list[Move]:
+    def _missing(self, state: State, silent: frozenset[NodeId], paused: Set[ExtentKey]) -> list[Move]:
         """The moves that have not begun."""
         staying = self._wanted.keys() | self._resting.keys() | paused
         # A full node stays full until the first of its moves ends, and an empty one empty.
@@ -97,7 +97,7 @@ class Moves:
             relief = None
         return [move for move in (relief, *nearer) if move is not None]
 
-    def _planned(self, state: State, silent: frozenset[NodeId], staying: Set[Place]) -> list[Move | None]:
+    def _planned(self, state: State, silent: frozenset[NodeId], staying: Set[ExtentKey]) -> list[Move | None]:
         """A move that relieves the fullest node, then one for each region that is read over the network or beside."""
         attachments = (state.attachments.get(attachment_id) for attachment_id in self._faults.reading)
         region_ids = dict.fromkeys(attachment.region_id for attachment in attachments if attachment is not None)

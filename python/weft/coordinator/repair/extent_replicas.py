@@ -171,12 +171,12 @@ class Extents:
 
         This also lets the node that gave it up release the earlier content, before it can be asked for another copy.
         """
-        place, now_ms = (event.region_id, event.index), self._clock.monotonic_ms()
+        extent_key, now_ms = (event.region_id, event.index), self._clock.monotonic_ms()
         # Either the source was given up, and the move is done, or the target failed.
-        self._moves.end(place)
-        before = self._drops.pop(place, None)
+        self._moves.end(extent_key)
+        before = self._drops.pop(extent_key, None)
         pause_ms = _PAUSE_MS_FIRST if before is None else min(2 * before.pause_ms, _PAUSE_MS_MAX)
-        self._drops[place] = _Drop(event.node_id, now_ms + pause_ms, pause_ms)
+        self._drops[extent_key] = _Drop(event.node_id, now_ms + pause_ms, pause_ms)
         if len(self._drops) > _DROPS_MAX:
             del self._drops[next(iter(self._drops))]
 
@@ -203,7 +203,7 @@ class Extents:
     def _paused(self) -> frozenset[tuple[RegionId, int]]:
         """The extents of which a replica was given up so recently that the next copy waits."""
         now_ms = self._clock.monotonic_ms()
-        return frozenset(place for place, drop in self._drops.items() if drop.until_ms > now_ms)
+        return frozenset(extent_key for extent_key, drop in self._drops.items() if drop.until_ms > now_ms)
 
     def _seen(self) -> Seen:
         return Seen(
@@ -211,7 +211,7 @@ class Extents:
             reports=self._beats.reports,
             layouts=self._faults.layouts,
             paused=self._paused(),
-            failed_at={place: drop.node_id for place, drop in self._drops.items()},
+            failed_at={extent_key: drop.node_id for extent_key, drop in self._drops.items()},
             moves=self._moves.wanted,
             stuck=self._stuck(),
             relieved=self._moves.relieved,

@@ -1,7 +1,7 @@
 """The parts of `supervisor.py`: everything around a job's pager that no page fault waits for.
 
 processes ── faults ──► the pager (Rust threads) ◄── pager_channel ──► Supervisor
-                                                                         ├─ places         remote memory
-                                                                         ├─ budget_keeper  local memory
+                                                                         ├─ temporary_regions  remote memory
+                                                                         ├─ budget_keeper      local memory
                                                                          └─ summary, excess, watchdog
 """

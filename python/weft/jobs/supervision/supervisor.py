@@ -1,4 +1,4 @@
-"""Runs the pager of one job, gives it places and its budget, and reports to the user."""
+"""Runs the pager of one job, gives it temporary regions and its budget, and reports to the user."""
 
 import os
 import signal
@@ -29,8 +29,8 @@ from weft.jobs.supervision.budget_keeper import BudgetKeeper
 from weft.jobs.supervision.excess import describe_excess
 from weft.jobs.supervision.job_use import command_line, job_use
 from weft.jobs.supervision.pager_channel import PagerChannel
-from weft.jobs.supervision.places import Places
 from weft.jobs.supervision.summary import Summary
+from weft.jobs.supervision.temporary_regions import TemporaryRegions
 from weft.jobs.supervision.unpaged_warning import UnpagedWarning
 from weft.jobs.supervision.use import Use
 from weft.jobs.supervision.watchdog import Watchdog
@@ -50,14 +50,16 @@ class Supervisor:
     def __init__(
         self, cluster: Cluster | None, region: str, command: Sequence[str], sizes: Sizes, *, is_verbose: bool = False
     ) -> None:
-        """`region` begins the names of the places. Without a cluster there are none."""
+        """`region` begins the names of the temporary regions. Without a cluster there are none."""
         self.has_lost_page = False
         """Whether a process has needed a page that was lost."""
         self._region, self._command, self._sizes, self._is_verbose = region, command_line(command), sizes, is_verbose
         timeout_s = 0.0 if cluster is None else cluster.outage_timeout_s
         self._outage = OutageNotice(timeout_s, lambda line: click.echo(line, err=True), self._kill)
         self._pager = PagerChannel(sizes)
-        self._places = Places(cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use)
+        self._regions = TemporaryRegions(
+            cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use
+        )
         self._budget = BudgetKeeper(sizes, self._use, self._pager.send)
         self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, warn)
         self._oom_watch = OomWatch(sizes.local_bytes, self._prepare_oom_report)
@@ -80,7 +82,7 @@ class Supervisor:
         self._watchdog = Watchdog(self._pager.socket_name, self._pager.socket_path)
         self._pager.send_watchdog(self._watchdog.queue)
         serve = partial(self._pager.serve, self._outage.timeout_s)
-        vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "places": self._places.serve}
+        vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "regions": self._regions.serve}
         for name, work in vital.items():
             self._threads.append(_start_thread(name, partial(self._run_or_kill, work)))
         unpaged = UnpagedWarning(self._sizes.local_bytes, self._use, lambda: self._budget.unpaged_bytes)
@@ -162,18 +164,18 @@ class Supervisor:
             for name, message in self._pager.receive():
                 self._handle(name, message)
         finally:
-            self._places.stop()
+            self._regions.stop()
 
     def _handle(self, name: str, message: dict[str, Any]) -> None:
         match name:
             case "use":
                 self._note(msgspec.convert(message, prepared(Use)))
-            case "place":
-                self._places.request(message["size_bytes"])
-            case "release_place":
-                self._places.release(message["number"])
-            case "place_state":
-                self._places.note_state(message.pop("number"), message)
+            case "region":
+                self._regions.request(message["size_bytes"])
+            case "release_region":
+                self._regions.release(message["number"])
+            case "region_state":
+                self._regions.note_state(message.pop("number"), message)
             case "outage":
                 self._outage.note(time.monotonic() - message["age_ms"] / 1_000)
             case "page_lost":
@@ -188,7 +190,7 @@ class Supervisor:
         self._last_use, self._use_expires_s = use, float("inf")
         with suppress(*_SHORTAGES):
             self._budget.note(use)
-        self._places.report(use)
+        self._regions.report(use)
         self._outage.check(time.monotonic())
         with suppress(*_SHORTAGES):
             self._summary.note(use, time.monotonic())

@@ -42,7 +42,7 @@ COMMIT;
 """
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """The position of a blob: the height, its number there, and the layer's own commitment to it (`mark`)."""
 
     height: int
@@ -62,18 +62,18 @@ class Covered(NamedTuple):
         return first > last or (self.first <= first and last <= self.last)
 
 
-def archive_of(place: str, root: Path, apart: str) -> Path:
+def archive_of(identity: str, root: Path, apart: str) -> Path:
     """The archive directory for a layer: `root`, or one beside it if `root` belongs to another layer.
 
     The first layer to use `root` owns it. A directory without an owner is from an older version and goes to the first
     caller. `apart` is the suffix for the other directory. Raises `LayerFailed`.
     """
-    layer, owner = place.partition(":")[0], root / _OWNER_NAME
+    layer, owner = identity.partition(":")[0], root / _OWNER_NAME
     try:
         if not owner.exists():
             root.mkdir(mode=0o700, parents=True, exist_ok=True)
-            replace_file(owner, place.encode())
-        is_ours = owner.read_text() == place
+            replace_file(owner, identity.encode())
+        is_ours = owner.read_text() == identity
     except (OSError, UnicodeDecodeError) as error:
         raise LayerFailed(f"cannot read or write {owner}: {error}", layer=layer, path=str(owner)) from error
     return root if is_ours else root.with_name(f"{root.name}-{apart}")
@@ -104,28 +104,28 @@ class Archive:
         """Return a blob, verified. Raises `BlobMissing`, `BlobDamaged`."""
         return await self._run(lambda: self._read(commitment))
 
-    async def note(self, places: Sequence[Place]) -> None:
+    async def note(self, locations: Sequence[Location]) -> None:
         """Record the positions of blobs. They then no longer count as only sent."""
-        rows = [(place.height, place.ordinal, place.mark, place.commitment) for place in places]
+        rows = [(location.height, location.ordinal, location.mark, location.commitment) for location in locations]
         await self._change(
             ("INSERT OR REPLACE INTO places VALUES (?, ?, ?, ?)", rows),
-            ("DELETE FROM sent WHERE mark = ?", [(place.mark,) for place in places]),
+            ("DELETE FROM sent WHERE mark = ?", [(location.mark,) for location in locations]),
         )
 
-    async def forget(self, place: Place) -> None:
+    async def forget(self, location: Location) -> None:
         """Remove a position, because the network was restarted from scratch. The blob itself is kept."""
-        await self._change(("DELETE FROM places WHERE height = ? AND mark = ?", [(place.height, place.mark)]))
+        await self._change(("DELETE FROM places WHERE height = ? AND mark = ?", [(location.height, location.mark)]))
 
-    async def place_of(self, commitment: Commitment, *, is_last: bool = False) -> Place | None:
+    async def location_of(self, commitment: Commitment, *, is_last: bool = False) -> Location | None:
         """The first position of a blob, or its last one, if any."""
         rows = await self._ask(
             "SELECT height, ordinal, commitment, mark FROM places WHERE commitment = ? ORDER BY height * ? LIMIT 1",
             commitment,
             -1 if is_last else 1,
         )
-        return _place(rows[0]) if rows else None
+        return _location(rows[0]) if rows else None
 
-    async def places(self, height: int, ordinal: int, below: int, count_max: int) -> list[Place]:
+    async def locations(self, height: int, ordinal: int, below: int, count_max: int) -> list[Location]:
         """The positions from a given one on and below a height, in order."""
         rows = await self._ask(
             "SELECT height, ordinal, commitment, mark FROM places "
@@ -135,7 +135,7 @@ class Archive:
             below,
             count_max,
         )
-        return [_place(row) for row in rows]
+        return [_location(row) for row in rows]
 
     async def sent(self, marks: Sequence[bytes]) -> Mapping[bytes, int]:
         """Which of these were sent but never seen to arrive, with the chain's height at that time."""
@@ -255,6 +255,6 @@ class Archive:
         return self._blobs / commitment[:2] / commitment
 
 
-def _place(row: tuple[Any, ...]) -> Place:
+def _location(row: tuple[Any, ...]) -> Location:
     height, ordinal, commitment, mark = row
-    return Place(height, ordinal, Commitment(str(commitment)), mark)
+    return Location(height, ordinal, Commitment(str(commitment)), mark)

@@ -135,12 +135,12 @@ class Branches:
         # Sorted, so that a parent's root is known before its children need it.
         roots: dict[tuple[Position, Digest], Beside] = {}
         named: set[tuple[Position, Digest]] = set()
-        for place in sorted(known):
-            before = (Position(place[0] - 1), known[place].parent)
+        for key in sorted(known):
+            before = (Position(key[0] - 1), known[key].parent)
             named.add(before)
-            roots[place] = roots.get(before, known[place])
+            roots[key] = roots.get(before, known[key])
         lost = {root.digest for root in dict.fromkeys(roots.values()) if self._is_lost(root, named)}
-        return {known[place].digest for place, root in roots.items() if root.digest in lost}
+        return {known[key].digest for key, root in roots.items() if root.digest in lost}
 
     def _is_lost(self, root: Beside, named: set[tuple[Position, Digest]]) -> bool:
         """Whether the branch that starts with this batch is abandoned; False if it continues the applied batches."""

@@ -100,7 +100,7 @@ class Cursors:
         """
         if self.cluster != cluster_id.hex() or self.primary > await journal.tail():
             self.cluster, self.primary, self.acknowledged = cluster_id.hex(), Position(0), Position(0)
-        places = {f"place {role.value}": layer.identity for role, layer in layers.items()}
+        identities = {f"place {role.value}": layer.identity for role, layer in layers.items()}
         # A disk without an identity is from an earlier version, and its cursors count for the configured layer.
         replaced = [
             role for role, layer in layers.items() if self._notes.get(f"place {role.value}") not in ("", layer.identity)
@@ -128,7 +128,7 @@ class Cursors:
         # Listed batches that the journal no longer has stay on the list, and are copied like posted blobs.
         statements.append(("DELETE FROM pending WHERE position >= ?", (oldest,)))
         statements.append(("UPDATE pending SET position = NULL WHERE position IS NOT NULL", ()))
-        await self._notes.put(places | self._format(), *statements)
+        await self._notes.put(identities | self._format(), *statements)
         self.synced = self.primary
         return Role.PRIMARY in replaced
 

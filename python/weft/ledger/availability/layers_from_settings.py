@@ -95,11 +95,11 @@ def choose_layers(layers: Mapping[Role, Layer], names: str) -> list[Layer]:
 
 def _celestia(settings: CelestiaSettings, http: HttpxHttp, clock: Clock, key: PublisherKey, directory: Path) -> Layer:
     namespace = settings.namespace or key.namespace
-    place, chosen = celestia_identity(namespace), namespace[-CHOSEN_BYTES:].hex()
+    identity, chosen = celestia_identity(namespace), namespace[-CHOSEN_BYTES:].hex()
     layer = CelestiaLayer(
         http,
         clock,
-        Archive(archive_of(place, directory / ARCHIVE, chosen), layer="celestia"),
+        Archive(archive_of(identity, directory / ARCHIVE, chosen), layer="celestia"),
         Publisher(key),
         rpc_url=settings.rpc_url,
         namespace=namespace,

@@ -4,7 +4,7 @@ A journal may end too early: a backup was restored, a disk forgot its last write
 that was behind. The layers then hold what was acknowledged since. If the coordinator wrote something else at those
 positions, the log has *branches*: each continues from a batch that both have, and only one of them can be the log.
 
-Only the place of each missing batch is held in memory, and the bytes of the first ones. The others are fetched again
+Only the position of each missing batch is held in memory, and the bytes of the first ones. The others are fetched again
 when they are needed.
 
 How far each layer was compared is noted on the disk, with the last batch of the journal at that time. So a
@@ -43,7 +43,7 @@ _LINEAGE_BATCHES: Final = 1_024
 _ID_DIGITS: Final = 12
 """Digits that name a branch; enough to tell apart what people compare by eye."""
 
-Place = tuple[Position, Digest]
+BatchKey = tuple[Position, Digest]
 
 
 class HeldBatch(NamedTuple):
@@ -135,23 +135,23 @@ class LogComparison:
 
     def __init__(self, journal: Journal, publisher: PublicKey, cluster_id: ClusterId) -> None:
         self._journal, self._publisher, self._cluster_id = journal, publisher, cluster_id
-        self._held: dict[Place, HeldBatch] = {}
+        self._held: dict[BatchKey, HeldBatch] = {}
         self._bodies: dict[Digest, bytes] = {}
         self._bodies_bytes = 0
         self._arrivals = Arrivals()
         self._run: dict[Position, Digest] = {}
-        self._pieces: dict[Place, list[tuple[Layer, Commitment]]] = {}
+        self._pieces: dict[BatchKey, list[tuple[Layer, Commitment]]] = {}
 
     async def read(self, layer: Layer, after: Cursor = START, looked: Looked | None = None) -> Cursor:
         """Read a layer from a cursor to its end; returns the next cursor. Raises `LayerFailed`."""
         catalogue = Catalogue((self._publisher,), self._cluster_id, looked)
         async for entries in catalogue.read(layer, after):
             for entry in entries:
-                place = (entry.position, entry.digest)
+                key = (entry.position, entry.digest)
                 if not entry.is_batch:
                     if entry.position > await self._journal.tail():
-                        self._pieces.setdefault(place, []).extend(entry.blobs)
-                elif place not in self._held and not await self.has(*place):
+                        self._pieces.setdefault(key, []).extend(entry.blobs)
+                elif key not in self._held and not await self.has(*key):
                     # The check of that layer reports a damaged batch.
                     with suppress(JournalDamaged):
                         self._hold(entry, layer)
@@ -163,10 +163,10 @@ class LogComparison:
         Branches that an operator gave up in favour of the journal's are left out.
         """
         self._run.clear()
-        for place in [place for place in self._held if await self.has(*place)]:
-            del self._held[place]
+        for key in [key for key in self._held if await self.has(*key)]:
+            del self._held[key]
         parents = {(Position(held.position - 1), held.parent) for held in self._held.values()}
-        found = [await self._follow_back(held) for place, held in self._held.items() if place not in parents]
+        found = [await self._follow_back(held) for key, held in self._held.items() if key not in parents]
         given_up = await self._given_up(min((branch.first for branch in found), default=None))
         return sorted((one for one in found if one.batches[0].digest not in given_up), key=lambda branch: -branch.last)
 

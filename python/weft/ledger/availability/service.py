@@ -259,14 +259,14 @@ class LogAvailability:
             Expected([Role.PRIMARY, source], [[commitment]])
             for commitment, source in await self.posted.settled(CONSISTENCY_BLOBS_MAX)
         ]
-        places = [(Role.PRIMARY, max(cursor - CONSISTENCY_BATCHES_MAX, oldest - 1), cursor)]
+        ranges = [(Role.PRIMARY, max(cursor - CONSISTENCY_BATCHES_MAX, oldest - 1), cursor)]
         left = CONSISTENCY_BLOBS_MAX
         for stretch in reversed(self.cursors.stretches):
             last = min(stretch.last, cursor)
             after = min(last, max(stretch.first - 1, last - left, oldest - 1))
-            places, left = [*places, (stretch.role, after, last)], left - (last - after)
+            ranges, left = [*ranges, (stretch.role, after, last)], left - (last - after)
         batches: dict[Position, Expected] = {}
-        for role, after, last in places:
+        for role, after, last in ranges:
             async for sealed in self.shipping.between(after, last):
                 splits = all_splits(self._key, sealed, self.shipping.blob_bytes_max)
                 roles = [*dict.fromkeys((Role.PRIMARY, role))]

@@ -118,7 +118,7 @@ def choose_candidate(
     return next((one for one in candidates if one.key > last), candidates[0])
 
 
-class ModelPlaces(NamedTuple):
+class ModelNodes(NamedTuple):
     """The nodes that have a model, and the total slots of the open pools with it."""
 
     model_id: str
@@ -126,7 +126,7 @@ class ModelPlaces(NamedTuple):
     capacity: int
 
 
-def find_models(pools: Pools, aside: Collection[NodeId]) -> list[ModelPlaces]:
+def find_models(pools: Pools, aside: Collection[NodeId]) -> list[ModelNodes]:
     """All models on nodes that take work, sorted by name. A node counts once, even if several of its pools have one."""
     nodes: dict[str, set[NodeId]] = {}
     capacity: Counter[str] = Counter()
@@ -137,7 +137,7 @@ def find_models(pools: Pools, aside: Collection[NodeId]) -> list[ModelPlaces]:
             for model in set(pool.models_available):
                 nodes.setdefault(model, set()).add(node_id)
                 capacity[model] += pool.slots_total if pool.is_open else 0
-    return [ModelPlaces(model, tuple(sorted(nodes[model])), capacity[model]) for model in sorted(nodes)]
+    return [ModelNodes(model, tuple(sorted(nodes[model])), capacity[model]) for model in sorted(nodes)]
 
 
 def _refusal(pool: PoolSnapshot, taken: Promised, needs: JobNeeds) -> str | None:

@@ -254,37 +254,37 @@ def _failure(region: Region, extent: Extent, replica: Replica, seen: Seen) -> st
 
 def _keeps_flushed_content(region: Region, extent: Extent, replica: Replica, seen: Seen) -> bool:
     """Whether a replica still has what was flushed if the region's writer ends without another flush."""
-    report, place = seen.reports.get(replica.node_id), (region.region_id, extent.index)
+    report, extent_key = seen.reports.get(replica.node_id), (region.region_id, extent.index)
     if report is None or report.incarnation != replica.incarnation:
         return False  # It may say otherwise when it reports.
-    return place in report.ready and place not in report.provisional
+    return extent_key in report.ready and extent_key not in report.provisional
 
 
 def _may_copy(region: Region, extent: Extent, node: Node, seen: Seen) -> bool:
     """Whether a node has reported that it has nothing left of an earlier copy of an extent, which may be stale."""
-    report, place = seen.reports.get(node.node_id), (region.region_id, extent.index)
+    report, extent_key = seen.reports.get(node.node_id), (region.region_id, extent.index)
     if report is None or report.incarnation != node.incarnation:
         return False
-    return not any(place in known for known in (report.ready, report.reserved, report.failed))
+    return not any(extent_key in known for known in (report.ready, report.reserved, report.failed))
 
 
 def _next_step(view: View, region: Region, copy: ExtentCopy, seen: Seen) -> Command | None:
     """The next step of a copy, or None while it has to wait."""
-    node_id, place = copy.replica.node_id, (region.region_id, copy.index)
+    node_id, extent_key = copy.replica.node_id, (region.region_id, copy.index)
     if not _is_there(view, copy.replica):
         return DropReplica(region_id=region.region_id, index=copy.index, node_id=node_id, reason="its node is offline")
     report = seen.reports.get(node_id)
     if report is None or report.incarnation != copy.replica.incarnation:
         return None
-    if (error := report.failed.get(place)) is not None:
+    if (error := report.failed.get(extent_key)) is not None:
         return DropReplica(region_id=region.region_id, index=copy.index, node_id=node_id, reason=error)
     if copy.is_filling:
-        done = place in report.ready
+        done = extent_key in report.ready
         return FinishExtentCopy(region_id=region.region_id, index=copy.index, node_id=node_id) if done else None
-    if place in report.ready:
+    if extent_key in report.ready:
         reason = "its node still has earlier content, or is of a version that cannot copy extents"
         return DropReplica(region_id=region.region_id, index=copy.index, node_id=node_id, reason=reason)
-    if place in report.reserved and _use_newest_layout(_writers(view, region), region, seen):
+    if extent_key in report.reserved and _use_newest_layout(_writers(view, region), region, seen):
         return BeginExtentCopy(region_id=region.region_id, index=copy.index, node_id=node_id)
     return None
 

@@ -12,7 +12,7 @@ from weft.model.ids import NodeId
 from weft.model.node import Node
 from weft.model.stripes import STRIPE_BYTES
 
-type Place = tuple[int, NodeId]
+type SortKey = tuple[int, NodeId]
 """The number of free stripes, negative so that the most come first, and the node."""
 
 _REBUILD_SHARE: Final = 8
@@ -26,7 +26,7 @@ class FreeMemory:
 
     def __init__(self, nodes: Mapping[NodeId, Node]) -> None:
         self._nodes = nodes
-        self._order: list[Place] | None = None
+        self._order: list[SortKey] | None = None
 
     def take_in(self, changed: Mapping[NodeId, Node | object]) -> None:
         """Apply a batch's changed rows, which are about to be merged."""
@@ -36,7 +36,7 @@ class FreeMemory:
             self._order = None
             return
         for node_id, row in changed.items():
-            old, new = _place(self._nodes.get(node_id)), _place(row)
+            old, new = _sort_key(self._nodes.get(node_id)), _sort_key(row)
             if old == new:
                 continue
             if old is not None:
@@ -47,9 +47,9 @@ class FreeMemory:
     def order(self, changed: Mapping[NodeId, Node | object]) -> Iterator[NodeId]:
         """Yield the nodes with free memory, the most first, ties by id. `changed` are the rows of a draft."""
         if self._order is None:
-            self._order = sorted(place for node in self._nodes.values() if (place := _place(node)) is not None)
-        merged = (place for place in self._order if place[1] not in changed) if changed else iter(self._order)
-        drafted = sorted(place for row in changed.values() if (place := _place(row)) is not None)
+            self._order = sorted(sort_key for node in self._nodes.values() if (sort_key := _sort_key(node)) is not None)
+        merged = (sort_key for sort_key in self._order if sort_key[1] not in changed) if changed else iter(self._order)
+        drafted = sorted(sort_key for row in changed.values() if (sort_key := _sort_key(row)) is not None)
         return (node_id for _, node_id in merge(merged, drafted))
 
     def __eq__(self, other: object) -> bool:
@@ -58,7 +58,7 @@ class FreeMemory:
     __hash__ = None  # type: ignore[assignment]
 
 
-def _place(row: Node | object | None) -> Place | None:
+def _sort_key(row: Node | object | None) -> SortKey | None:
     """Where a node stands; None if it lends nothing, or is removed."""
     if not isinstance(row, Node) or row.incarnation is None or row.free_bytes < STRIPE_BYTES:
         return None

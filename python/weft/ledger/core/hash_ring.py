@@ -32,8 +32,8 @@ RING_POINTS_MAX: Final = 8_192
 """Points of one node. When it joins, this many hashes are computed, which takes two milliseconds."""
 
 POINT_BYTES: Final = 8
-_PLACE_BITS: Final = 32
-_PLACE_MASK: Final = (1 << _PLACE_BITS) - 1
+_SLOT_BITS: Final = 32
+_SLOT_MASK: Final = (1 << _SLOT_BITS) - 1
 _DECIMALS: Final = tuple(str(index).encode() for index in range(RING_POINTS_MAX))
 
 
@@ -83,7 +83,7 @@ class Ring:
     Each point's owner is an index into `members`. When a member leaves, its entry is None until a new member takes it.
     """
 
-    __slots__ = ("_members", "_owners", "_places", "_points", "_zone_counts")
+    __slots__ = ("_members", "_owners", "_points", "_slots", "_zone_counts")
 
     def __init__(
         self,
@@ -94,25 +94,25 @@ class Ring:
         self._members = members
         self._points = points if points is not None else array("Q")
         self._owners = owners if owners is not None else array("I")
-        self._places = {member.node_id: place for place, member in enumerate(members) if member is not None}
+        self._slots = {member.node_id: slot for slot, member in enumerate(members) if member is not None}
         self._zone_counts = Counter(member.zone for member in members if member is not None)
 
     @classmethod
     def of(cls, members: Iterable[RingNode]) -> "Ring":
         """The ring of these members, in any order."""
         held = sorted(members)
-        entries = [point << _PLACE_BITS | place for place, member in enumerate(held) for point in member_points(member)]
+        entries = [point << _SLOT_BITS | slot for slot, member in enumerate(held) for point in member_points(member)]
         return cls._of_entries(held, entries)
 
     @classmethod
     def _of_entries(cls, members: Sequence[RingNode | None], entries: list[int]) -> "Ring":
         """The ring from points and owners, each packed into one number: that sorts in half the time of a tuple."""
         entries.sort()
-        points = array("Q", [entry >> _PLACE_BITS for entry in entries])
-        return cls(members, points, array("I", [entry & _PLACE_MASK for entry in entries]))
+        points = array("Q", [entry >> _SLOT_BITS for entry in entries])
+        return cls(members, points, array("I", [entry & _SLOT_MASK for entry in entries]))
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._slots)
 
     @property
     def size_bytes(self) -> int:
@@ -120,12 +120,12 @@ class Ring:
         return len(self._points) * self._points.itemsize + len(self._owners) * self._owners.itemsize
 
     def member(self, node_id: NodeId) -> RingNode | None:
-        place = self._places.get(node_id)
-        return None if place is None else self._members[place]
+        slot = self._slots.get(node_id)
+        return None if slot is None else self._members[slot]
 
     def names(self) -> Iterable[NodeId]:
         """The members' ids, unsorted."""
-        return self._places
+        return self._slots
 
     def members(self) -> list[RingNode]:
         """Every member, in order of id."""
@@ -133,11 +133,11 @@ class Ring:
 
     def with_member(self, member: RingNode) -> "Ring":
         """The ring with this member added or replaced."""
-        if member.node_id in self._places:
+        if member.node_id in self._slots:
             return self.without(member.node_id).with_member(member)
         members = list(self._members)
-        place = next((place for place, held in enumerate(members) if held is None), len(members))
-        members[place : place + 1] = [member]
+        slot = next((slot for slot, held in enumerate(members) if held is None), len(members))
+        members[slot : slot + 1] = [member]
         points, owners = array("Q"), array("I")
         done = 0
         for point in member_points(member):
@@ -145,7 +145,7 @@ class Ring:
             points.extend(self._points[done:until])
             owners.extend(self._owners[done:until])
             points.append(point)
-            owners.append(place)
+            owners.append(slot)
             done = until
         return Ring(members, *self._with_rest(points, owners, done))
 
@@ -154,31 +154,31 @@ class Ring:
 
         For many changes at once: unchanged members are not hashed again, and everything is sorted in one pass.
         """
-        gone = {place for node_id in members if (place := self._places.get(node_id)) is not None}
-        kept = [None if place in gone else member for place, member in enumerate(self._members)]
+        gone = {slot for node_id in members if (slot := self._slots.get(node_id)) is not None}
+        kept = [None if slot in gone else member for slot, member in enumerate(self._members)]
         joining = sorted(member for member in members.values() if member is not None)
         entries = [
-            point << _PLACE_BITS | owner
+            point << _SLOT_BITS | owner
             for point, owner in zip(self._points, self._owners, strict=True)
             if owner not in gone
         ]
-        for place, member in enumerate(joining, start=len(kept)):
-            entries += [point << _PLACE_BITS | place for point in member_points(member)]
+        for slot, member in enumerate(joining, start=len(kept)):
+            entries += [point << _SLOT_BITS | slot for point in member_points(member)]
         return Ring._of_entries([*kept, *joining], entries)
 
     def without(self, node_id: NodeId) -> "Ring":
         """The ring without this member; the same ring if it was not a member."""
-        place = self._places.get(node_id)
-        if place is None:
+        slot = self._slots.get(node_id)
+        if slot is None:
             return self
         members = list(self._members)
-        member, members[place] = members[place], None
+        member, members[slot] = members[slot], None
         assert member is not None, "a known id has a member"
         points, owners = array("Q"), array("I")
         done = 0
         for point in member_points(member):
             at = bisect_left(self._points, point, done)
-            while self._owners[at] != place:
+            while self._owners[at] != slot:
                 at += 1
             points.extend(self._points[done:at])
             owners.extend(self._owners[done:at])
@@ -194,8 +194,8 @@ class Ring:
 
     def without_all(self, aside: Collection[NodeId]) -> "FilteredRing":
         """This ring with some members skipped, prepared for placing many keys."""
-        skipped = {place for node_id in aside if (place := self._places.get(node_id)) is not None}
-        return FilteredRing(self._members, self._points, self._owners, self._places, self._zone_counts, skipped)
+        skipped = {slot for node_id in aside if (slot := self._slots.get(node_id)) is not None}
+        return FilteredRing(self._members, self._points, self._owners, self._slots, self._zone_counts, skipped)
 
     def _with_rest(self, points: "array[int]", owners: "array[int]", done: int) -> "tuple[array[int], array[int]]":
         """Append this ring's points and owners from index `done` on."""
@@ -217,26 +217,26 @@ class Ring:
 class FilteredRing:
     """A ring with some members skipped. The skipped ones are looked up once for all keys."""
 
-    __slots__ = ("_members", "_owners", "_places", "_points", "_skipped", "_zone_counts")
+    __slots__ = ("_members", "_owners", "_points", "_skipped", "_slots", "_zone_counts")
 
     def __init__(
         self,
         members: Sequence[RingNode | None],
         points: "array[int]",
         owners: "array[int]",
-        places: Mapping[NodeId, int],
+        slots: Mapping[NodeId, int],
         zone_counts: "Counter[str]",
         skipped: Set[int],
     ) -> None:
-        self._members, self._points, self._owners, self._places = members, points, owners, places
+        self._members, self._points, self._owners, self._slots = members, points, owners, slots
         self._skipped = skipped
         self._zone_counts = zone_counts - self._zones_of(skipped) if skipped else zone_counts
 
     def place(self, key: str, replica_count: int, also_aside: Iterable[NodeId] = ()) -> list[NodeId]:
         """The nodes of a key, skipping also `also_aside`."""
-        members, owners, places, skipped = self._members, self._owners, self._places, self._skipped
-        met = {place for node_id in also_aside if (place := places.get(node_id)) is not None and place not in skipped}
-        wanted = min(replica_count, len(places) - len(skipped) - len(met))
+        members, owners, slots, skipped = self._members, self._owners, self._slots, self._skipped
+        met = {slot for node_id in also_aside if (slot := slots.get(node_id)) is not None and slot not in skipped}
+        wanted = min(replica_count, len(slots) - len(skipped) - len(met))
         if wanted <= 0:
             return []
         zones_left = len(self._zone_counts)
@@ -264,7 +264,7 @@ class FilteredRing:
                     return (leading + others)[:wanted]
         raise AssertionError("a ring that has the nodes meets them in one round")
 
-    def _zones_of(self, places: Iterable[int]) -> "Counter[str]":
+    def _zones_of(self, slots: Iterable[int]) -> "Counter[str]":
         """The number of these members in each zone."""
-        members = (self._members[place] for place in places)
+        members = (self._members[slot] for slot in slots)
         return Counter(member.zone for member in members if member is not None)

@@ -47,10 +47,10 @@ class LenderReport(msgspec.Struct, frozen=True, kw_only=True):
         return any(held == region_id for held, _ in (*self.ready, *self.reserved))
 
 
-def is_provisional(reports: Mapping[NodeId, LenderReport], replica: Replica, place: tuple[RegionId, int]) -> bool:
+def is_provisional(reports: Mapping[NodeId, LenderReport], replica: Replica, extent_key: tuple[RegionId, int]) -> bool:
     """Whether a node reports that its replica is useless if the region's writer ends without another flush."""
     report = reports.get(replica.node_id)
-    return report is not None and report.incarnation == replica.incarnation and place in report.provisional
+    return report is not None and report.incarnation == replica.incarnation and extent_key in report.provisional
 
 
 def is_torn(region: Region, reports: Mapping[NodeId, LenderReport]) -> bool:
@@ -59,8 +59,8 @@ def is_torn(region: Region, reports: Mapping[NodeId, LenderReport]) -> bool:
         return False
     for extent in region.layout.extents():
         for replica in extent.replicas:
-            report, place = reports.get(replica.node_id), (region.region_id, extent.index)
-            if report is not None and report.incarnation == replica.incarnation and place in report.torn:
+            report, extent_key = reports.get(replica.node_id), (region.region_id, extent.index)
+            if report is not None and report.incarnation == replica.incarnation and extent_key in report.torn:
                 return True
     return False
 
@@ -95,12 +95,12 @@ def _next_if_planned(region: Region, reports: Mapping[NodeId, LenderReport], age
     for extent in region.layout.extents():
         for replica in extent.replicas:
             report = reports.get(replica.node_id)
-            place = (region.region_id, extent.index)
+            extent_key = (region.region_id, extent.index)
             if report is None or report.incarnation != replica.incarnation:
                 waiting.append(replica.node_id)
-            elif (error := report.failed.get(place)) is not None:
+            elif (error := report.failed.get(extent_key)) is not None:
                 return FailRegion(region_id=region.region_id, error=f"node {replica.node_id}: {error}")
-            elif place not in report.ready:
+            elif extent_key not in report.ready:
                 waiting.append(replica.node_id)
     if not waiting:
         return ConfirmRegion(region_id=region.region_id)

@@ -21,7 +21,7 @@ TERMS_REMEMBERED_MAX: Final = 256
 def follow(state: State, sealed: SealedBatch) -> Draft:
     """Apply the next batch to a draft of the state. Raises `JournalDamaged` if it is not the next one."""
     batch = sealed.batch
-    _check_place(state, batch)
+    _check_position(state, batch)
     draft = Draft(state)
     for entry in batch.entries:
         apply(draft, entry.event)
@@ -42,7 +42,7 @@ def close_batch(draft: Draft, sealed: SealedBatch) -> None:
     draft.position, draft.log_digest = batch.position, sealed.digest
 
 
-def _check_place(state: State, batch: Batch) -> None:
+def _check_position(state: State, batch: Batch) -> None:
     here = batch.position
     if here != state.marks.position + 1:
         raise _damaged(batch, f"follows position {state.marks.position}")

@@ -73,11 +73,11 @@ class OrderedKeys[Key: str]:
         self._count = len(ordered)
 
     def _take_out(self, key: Key) -> None:
-        place = bisect_left(self._blocks, key, key=_last)
-        block = self._blocks[place]
+        index = bisect_left(self._blocks, key, key=_last)
+        block = self._blocks[index]
         del block[bisect_left(block, key)]
         if not block:
-            del self._blocks[place]
+            del self._blocks[index]
         self._count -= 1
 
     def _sort_in(self, key: Key) -> None:
@@ -85,12 +85,12 @@ class OrderedKeys[Key: str]:
         if not self._blocks:
             self._blocks.append([key])
             return
-        place = min(bisect_left(self._blocks, key, key=_last), len(self._blocks) - 1)
-        block = self._blocks[place]
+        index = min(bisect_left(self._blocks, key, key=_last), len(self._blocks) - 1)
+        block = self._blocks[index]
         insort(block, key)
         if len(block) > _BLOCK_COUNT_MAX:
             half = len(block) // 2
-            self._blocks[place : place + 1] = [block[:half], block[half:]]
+            self._blocks[index : index + 1] = [block[:half], block[half:]]
 
 
 def _last[Key: str](block: list[Key]) -> Key:

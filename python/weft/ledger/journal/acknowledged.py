@@ -15,15 +15,15 @@ from weft.ledger.journal.tail_note import Tail, TailNote, read_tail
 from weft.model.digest_encoding import Digest
 from weft.model.errors import JournalDamaged, JournalFailed
 from weft.model.ids import Position
-from weft.model.journal_address import JournalPlace
+from weft.model.journal_address import JournalLocation
 
 
 class AcknowledgedTail:
     """The note about one shared journal, in the data directory."""
 
-    def __init__(self, directory: Path, place: JournalPlace) -> None:
-        self._path = directory / f"{place.kind.value}-{place.name}.tail"
-        self._shown = place.shown
+    def __init__(self, directory: Path, location: JournalLocation) -> None:
+        self._path = directory / f"{location.kind.value}-{location.name}.tail"
+        self._shown = location.shown
         self._note: TailNote | None = None
         self._last = Position(0)
 

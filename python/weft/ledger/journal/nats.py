@@ -63,7 +63,7 @@ from weft.model.constants import CONNECT_MS_MAX, KIB, REQUEST_MS_MAX
 from weft.model.digest_encoding import NO_DIGEST, Digest
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
-from weft.model.journal_address import JournalPlace
+from weft.model.journal_address import JournalLocation
 
 MESSAGE_SPARE_BYTES: Final = 4 * KIB
 """Space for a message's headers, which count towards the largest message of a NATS server."""
@@ -83,14 +83,14 @@ _SERVER_ERRORS: Final = (NatsError, JetStreamError, OSError, TimeoutError)
 
 
 class NatsJournal:
-    """A journal in the stream `place.name`. `open` creates the stream, or checks an existing one."""
+    """A journal in the stream `location.name`. `open` creates the stream, or checks an existing one."""
 
-    def __init__(self, place: JournalPlace, connection: NatsClient) -> None:
-        self.path = place.shown
-        self._place = place
+    def __init__(self, location: JournalLocation, connection: NatsClient) -> None:
+        self.path = location.shown
+        self._location = location
         self._connection = connection
         self._jetstream = connection.jetstream(timeout=JOURNAL_TRY_MS / 1_000)
-        self._names = StreamNames.of(place.name)
+        self._names = StreamNames.of(location.name)
         self._stream, self._subject = self._names.log, self._names.log_subject
         self._reconnecting = asyncio.Lock()
         self._closed = False
@@ -102,30 +102,30 @@ class NatsJournal:
         self._known: tuple[Position, Digest] = (Position(0), NO_DIGEST)
 
     @classmethod
-    async def open(cls, place: JournalPlace) -> "NatsJournal":
+    async def open(cls, location: JournalLocation) -> "NatsJournal":
         """Connect. Raises `JournalFailed` when no server answers, `Misconfigured` when servers would lose batches."""
         try:
-            connection = await connect(place.servers, JOURNAL_CONNECT_MS_MAX)
+            connection = await connect(location.servers, JOURNAL_CONNECT_MS_MAX)
         except UntrustedServerError as error:
             raise Misconfigured(
-                f"the NATS server at {place.shown} is not trusted ({error}); require TLS there, and name a private CA "
-                "in SSL_CERT_FILE",
+                f"the NATS server at {location.shown} is not trusted ({error}); require TLS there, and name a private "
+                "CA in SSL_CERT_FILE",
                 variable="WEFT_JOURNAL",
             ) from error
         except LoginRefusedError as error:
             raise Misconfigured(
-                f"the NATS server at {place.shown} rejected the login ({error}); check the user and the password, or "
-                "the token, in WEFT_JOURNAL",
+                f"the NATS server at {location.shown} rejected the login ({error}); check the user and the password, "
+                "or the token, in WEFT_JOURNAL",
                 variable="WEFT_JOURNAL",
             ) from error
         except _SERVER_ERRORS as error:
-            raise JournalFailed(f"cannot reach {place.shown}: {_reason(error)}", path=place.shown) from error
-        await check_version(connection, place)
-        journal = cls(place, connection)
+            raise JournalFailed(f"cannot reach {location.shown}: {_reason(error)}", path=location.shown) from error
+        await check_version(connection, location)
+        journal = cls(location, connection)
         try:
             # After connecting, because a server that is still starting is waited for there.
-            await check_sync(place)
-            for wanted in wanted_streams(journal._names, place.replicas):
+            await check_sync(location)
+            for wanted in wanted_streams(journal._names, location.replicas):
                 await journal._ensure_stream(wanted)
         except BaseException:
             await connection.close()
@@ -276,7 +276,7 @@ class NatsJournal:
         return b""
 
     async def _create_pulse_stream(self) -> None:
-        _, pulses, _ = wanted_streams(self._names, self._place.replicas)
+        _, pulses, _ = wanted_streams(self._names, self._location.replicas)
         with self._failing("write the lease to"):
             await self._context()
             await self._create_stream(pulses)
@@ -345,7 +345,7 @@ class NatsJournal:
     def _next_servers(self) -> tuple[str, ...]:
         """The servers, each first in turn, because a silent server takes all the time that one attempt has."""
         self._reconnect_count += 1
-        servers = self._place.servers
+        servers = self._location.servers
         first = self._reconnect_count % len(servers)
         return (*servers[first:], *servers[:first])
 

@@ -20,7 +20,7 @@ from nats.errors import SecureConnWantedError
 
 from weft.model.constants import CONNECT_MS_MAX, REQUEST_MS_MAX
 from weft.model.errors import Misconfigured
-from weft.model.journal_address import JournalPlace
+from weft.model.journal_address import JournalLocation
 
 _VERSION_MIN: Final = (2, 12)
 """Older servers answer a multi-message request with one message, and were not tested."""
@@ -145,13 +145,13 @@ async def _close(client: Client, connecting: "asyncio.Task[None] | None") -> Non
             connecting.exception()
 
 
-async def check_version(connection: Client, place: JournalPlace) -> None:
+async def check_version(connection: Client, location: JournalLocation) -> None:
     """Refuse a server that is too old for a journal. Raises `Misconfigured`, and closes the connection."""
     version = connection.connected_server_version
     if (version.major, version.minor) < _VERSION_MIN:
         await connection.close()
         raise Misconfigured(
-            f"the NATS server at {place.shown} is {version.major}.{version.minor}; the journal needs "
+            f"the NATS server at {location.shown} is {version.major}.{version.minor}; the journal needs "
             f"{_VERSION_MIN[0]}.{_VERSION_MIN[1]} or newer",
             variable="WEFT_JOURNAL",
         )

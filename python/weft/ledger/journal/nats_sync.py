@@ -10,7 +10,7 @@ import httpx
 
 from weft.model.constants import CONNECT_MS_MAX
 from weft.model.errors import JournalFailed, Misconfigured
-from weft.model.journal_address import JournalPlace
+from weft.model.journal_address import JournalLocation
 from weft.model.url_redaction import redact
 from weft.runtime.http_transport import send_bounded
 
@@ -18,20 +18,20 @@ _SETTINGS_BYTES_MAX = 16 << 20
 _NOT_SETTINGS = (ValueError, KeyError, TypeError, AttributeError, RecursionError)
 
 
-async def check_sync(place: JournalPlace) -> None:
+async def check_sync(location: JournalLocation) -> None:
     """Check the servers that are up. Raises `Misconfigured`, or `JournalFailed` if none is."""
-    place.require_monitors()
-    if not place.monitors:
+    location.require_monitors()
+    if not location.monitors:
         return
     async with httpx.AsyncClient(trust_env=False, timeout=CONNECT_MS_MAX / 1_000) as http:
-        checks = (_check_server(http, monitor, place) for monitor in place.monitors)
+        checks = (_check_server(http, monitor, location) for monitor in location.monitors)
         errors = [error for error in await asyncio.gather(*checks, return_exceptions=True) if error is not None]
     for error in errors:
-        if not isinstance(error, JournalFailed) or len(errors) == len(place.monitors):
+        if not isinstance(error, JournalFailed) or len(errors) == len(location.monitors):
             raise error
 
 
-async def _check_server(http: httpx.AsyncClient, monitor: str, place: JournalPlace) -> None:
+async def _check_server(http: httpx.AsyncClient, monitor: str, location: JournalLocation) -> None:
     try:
         call = {"method": "GET", "url": f"{monitor}/varz", "headers": {}}
         shown = json.loads((await send_bounded(http, call, CONNECT_MS_MAX / 1_000, _SETTINGS_BYTES_MAX)).body)
@@ -39,7 +39,7 @@ async def _check_server(http: httpx.AsyncClient, monitor: str, place: JournalPla
     except (httpx.HTTPError, httpx.InvalidURL, *_NOT_SETTINGS) as error:
         reason = str(error) or type(error).__name__
         raise JournalFailed(
-            redact(f"cannot read JetStream's settings at {monitor}/varz: {reason}"), path=place.shown
+            redact(f"cannot read JetStream's settings at {monitor}/varz: {reason}"), path=location.shown
         ) from error
     if always is not True:
         raise Misconfigured(

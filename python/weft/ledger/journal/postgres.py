@@ -43,7 +43,7 @@ from weft.model.constants import CONNECT_MS_MAX, REQUEST_MS_MAX
 from weft.model.digest_encoding import NO_DIGEST, Digest
 from weft.model.errors import Closed, JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
-from weft.model.journal_address import JournalPlace
+from weft.model.journal_address import JournalLocation
 
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS "{name}".batches (
@@ -136,14 +136,14 @@ _SERVER_ERRORS: Final = (asyncpg.PostgresError, asyncpg.InterfaceError, _ENDED_B
 
 
 class PostgresJournal:
-    """A journal in the schema `place.name`, which `open` creates if it is missing."""
+    """A journal in the schema `location.name`, which `open` creates if it is missing."""
 
     batch_bytes_max = BATCH_BYTES_MAX
 
-    def __init__(self, place: JournalPlace, hosts: PostgresHosts, pool: Any) -> None:
-        self.path = place.shown
-        self._name = place.name
-        self._schema = f'"{place.name}"'
+    def __init__(self, location: JournalLocation, hosts: PostgresHosts, pool: Any) -> None:
+        self.path = location.shown
+        self._name = location.name
+        self._schema = f'"{location.name}"'
         self._hosts = hosts
         self._pool = pool
         self._listener: Any = None
@@ -158,9 +158,9 @@ class PostgresJournal:
         """What an operator should know about the server's settings."""
 
     @classmethod
-    async def open(cls, place: JournalPlace) -> "PostgresJournal":
+    async def open(cls, location: JournalLocation) -> "PostgresJournal":
         """Connect. Raises `JournalFailed` when no server answers, `Misconfigured` when the server does not sync."""
-        hosts = PostgresHosts(place.servers)
+        hosts = PostgresHosts(location.servers)
         try:
             async with asyncio.timeout(JOURNAL_CONNECT_MS_MAX / 1_000):
                 pool = await asyncpg.create_pool(
@@ -174,8 +174,8 @@ class PostgresJournal:
                     session=_SESSION,
                 )
         except (*_SERVER_ERRORS, ValueError) as error:
-            raise JournalFailed(f"cannot reach {place.shown}: {_reason(error)}", path=place.shown) from error
-        journal = cls(place, hosts, pool)
+            raise JournalFailed(f"cannot reach {location.shown}: {_reason(error)}", path=location.shown) from error
+        journal = cls(location, hosts, pool)
         try:
             await journal._prepare()
         except BaseException:

@@ -106,8 +106,8 @@ def is_copied(path: Path) -> bool:
 
 def _encode(tail: Tail, inode: int) -> bytes:
     record = _RECORD.pack(_MAGIC, tail.position, tail.digest)
-    place = _INODE.pack(inode, crc32(inode.to_bytes(8, "little")))
-    return (record + _CHECKSUM.pack(crc32(record)) + place).ljust(_SLOT_BYTES, b"\0")
+    inode_field = _INODE.pack(inode, crc32(inode.to_bytes(8, "little")))
+    return (record + _CHECKSUM.pack(crc32(record)) + inode_field).ljust(_SLOT_BYTES, b"\0")
 
 
 def _decode_inode(slot: bytes) -> int | None:

@@ -78,8 +78,8 @@ pub fn receive_record(
 /// A grant, as the owner sent it.
 #[derive(Clone, Copy, Debug)]
 pub struct Granted {
-    /// The place on the counter page.
-    pub place: usize,
+    /// The slot on the counter page.
+    pub slot: usize,
     /// The value of its gate while the right holds.
     pub gate: u32,
     /// The buffer's address in its owner.
@@ -103,9 +103,9 @@ pub fn granted(record: &[u8]) -> Option<Result<Granted, Refusal>> {
     if record.first() == Some(&GRANTED) && fixed.len() == GRANTED_BYTES && (tail.is_empty() || gpu.is_some()) {
         let short = |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
         let number = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
-        let place = usize::try_from(short(1)).ok().filter(|place| *place < PLACES)?;
+        let slot = usize::try_from(short(1)).ok().filter(|slot| *slot < PLACES)?;
         return Some(Ok(Granted {
-            place,
+            slot,
             gate: short(5),
             base: number(9),
             length: number(17),

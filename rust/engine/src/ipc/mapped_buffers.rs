@@ -1,6 +1,6 @@
 //! What this process shares with one local peer: the connection, the local peer's counter page, and mappings of its memory.
 //!
-//! A mapping outlives the right to use it, because the kernel does not take it back. So every read checks its place on
+//! A mapping outlives the right to use it, because the kernel does not take it back. So every read checks its slot on
 //! the counter page before and after, like the reader of a sequence lock. If the buffer was taken back in between, the bytes
 //! may already be those of its next use, and are discarded. The owner need not wait for such readers: reading memory
 //! that stays mapped does no harm.
@@ -36,7 +36,7 @@ pub struct LocalPeer {
 /// A mapped buffer of the local peer, until it is taken back, it expires or the local peer is gone.
 pub struct MappedBuffer {
     view: Mutex<Option<View>>,
-    place: usize,
+    slot: usize,
     gate: u32,
     expires_at_ms: u64,
 }
@@ -61,9 +61,9 @@ impl LocalPeer {
         Self { connection, counter_page, is_watched, gone, shown: Mutex::default() }
     }
 
-    /// Keeps a mapping under its place, until it must be released.
-    pub fn show(&self, view: View, place: usize, gate: u32, expires_at_ms: u64) -> Arc<MappedBuffer> {
-        let shown = Arc::new(MappedBuffer { view: Mutex::new(Some(view)), place, gate, expires_at_ms });
+    /// Keeps a mapping under its slot, until it must be released.
+    pub fn show(&self, view: View, slot: usize, gate: u32, expires_at_ms: u64) -> Arc<MappedBuffer> {
+        let shown = Arc::new(MappedBuffer { view: Mutex::new(Some(view)), slot, gate, expires_at_ms });
         self.shown.lock_unpoisoned().push(Arc::downgrade(&shown));
         shown
     }
@@ -116,7 +116,7 @@ impl LocalPeer {
     }
 
     fn is_lent(&self, shown: &MappedBuffer) -> bool {
-        self.counter_page.place(shown.place).0.load(Ordering::Acquire) == shown.gate
+        self.counter_page.place(shown.slot).0.load(Ordering::Acquire) == shown.gate
     }
 }
 

@@ -6,8 +6,8 @@
 //!   │── connect, abstract UNIX socket ──►│  the kernel tells each who the other is
 //!   │◄── "WIPC", life, where the counter page ──│  with the counter page's descriptor
 //!   │── attach: opening and grant ──────►│  checked as on any lane
-//!   │◄── place, address, size ───────────│  with the memory's descriptor, if it can be mapped
-//!   └── check the place · copy · check again    without the owner
+//!   │◄── slot, address, size ────────────│  with the memory's descriptor, if it can be mapped
+//!   └── check the slot · copy · check again     without the owner
 //! ```
 //!
 //! There are two ways to copy. Memory behind a sealed memfd is mapped by the client, only the granted range and
@@ -21,7 +21,7 @@
 //! Extents of regions that a server lends ([`granting_access`]) work the same way. They have a socket of their own, are
 //! open to processes of any user, and can only be mapped ([`reading_regions`]).
 //!
-//! The owner gives each client a page of shared memory, the *counter page*. For each attached buffer it has a *place*: a gate,
+//! The owner gives each client a page of shared memory, the *counter page*. For each attached buffer it has a *slot*: a gate,
 //! and a count of copies in progress. An owner that takes a buffer back closes its gate. A client that copies through
 //! the kernel has counted itself in, and the owner waits until it has left. A client that copies out of a mapping
 //! checks the gate again afterwards and discards what it read if the gate was closed, so the owner need not wait.
@@ -55,7 +55,7 @@ const HELLO_BYTES: usize = 28;
 const GRANTED: u8 = 0;
 /// The first byte of a refusal; the code and an explanation follow.
 const REFUSED: u8 = 1;
-/// The length of a grant: this byte, place u32, gate number u32, address u64, size u64, writable u8, expiry u64, and
+/// The length of a grant: this byte, slot u32, gate number u32, address u64, size u64, writable u8, expiry u64, and
 /// the buffer's offset in the descriptor u64, which is meaningless without a descriptor.
 const GRANTED_BYTES: usize = 42;
 /// The index with which a client attaches GPU memory. The grant is then followed by a [`weft_cuda::SharedMemory`].

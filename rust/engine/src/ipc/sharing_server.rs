@@ -112,9 +112,9 @@ struct Client {
     connection: Connection,
     counter_page: Arc<CounterPage>,
     gone: Arc<AtomicBool>,
-    /// The counter page's places in use, by right, and the free ones.
-    places: HashMap<Right, Vec<u32>>,
-    place_next: u32,
+    /// The counter page's slots in use, by right, and the free ones.
+    slots: HashMap<Right, Vec<u32>>,
+    slot_next: u32,
     free: Vec<u32>,
     gate_next: u32,
 }
@@ -228,17 +228,17 @@ impl Withdraw for Shared {
         let (right, until) = (Right::Buffer(buffer), clock::now() + timeout);
         let mut close_gates: Vec<Shut> = Vec::new();
         for (token, client) in self.lock().iter_mut() {
-            if let Some(places) = client.places.get(&right) {
-                for place in places {
-                    client.counter_page.place(*place as usize).0.store(0, Ordering::SeqCst);
+            if let Some(slots) = client.slots.get(&right) {
+                for slot in slots {
+                    client.counter_page.place(*slot as usize).0.store(0, Ordering::SeqCst);
                 }
-                close_gates.push((Arc::clone(&client.counter_page), Arc::clone(&client.gone), places.clone(), *token));
+                close_gates.push((Arc::clone(&client.counter_page), Arc::clone(&client.gone), slots.clone(), *token));
             }
         }
-        for (counter_page, gone, places, token) in close_gates {
+        for (counter_page, gone, slots, token) in close_gates {
             // A local peer that entered before the gate was closed stays counted until its copy is done or its process
             // ends.
-            while places.iter().any(|place| counter_page.place(*place as usize).1.load(Ordering::SeqCst) > 0) {
+            while slots.iter().any(|slot| counter_page.place(*slot as usize).1.load(Ordering::SeqCst) > 0) {
                 if gone.load(Ordering::SeqCst) {
                     break;
                 }
@@ -248,16 +248,16 @@ impl Withdraw for Shared {
                 std::thread::sleep(LOOK_EVERY);
             }
             if let Some(client) = self.lock().get_mut(&token)
-                && let Some(places) = client.places.remove(&right)
+                && let Some(slots) = client.slots.remove(&right)
             {
-                client.free.extend(places);
+                client.free.extend(slots);
             }
         }
         true
     }
 }
 
-/// Places whose gates were closed: the counter page, whether that local peer is gone, the places, and its token.
+/// Slots whose gates were closed: the counter page, whether that local peer is gone, the slots, and its token.
 type Shut = (Arc<CounterPage>, Arc<AtomicBool>, Vec<u32>, u64);
 
 impl Shared {
@@ -270,11 +270,11 @@ impl Shared {
     fn close_gates(&self, ends: impl Fn(&str, u32, u64) -> bool) {
         let ends = |right: &Right| matches!(right, Right::Extent(region, index, generation) if ends(region, *index, *generation));
         for client in self.lock().values_mut() {
-            for (_, places) in client.places.extract_if(|right, _| ends(right)) {
-                for place in &places {
-                    client.counter_page.place(*place as usize).0.store(0, Ordering::SeqCst);
+            for (_, slots) in client.slots.extract_if(|right, _| ends(right)) {
+                for slot in &slots {
+                    client.counter_page.place(*slot as usize).0.store(0, Ordering::SeqCst);
                 }
-                client.free.extend(places);
+                client.free.extend(slots);
             }
         }
     }
@@ -319,7 +319,7 @@ impl Shared {
             if local_peers.len() == LOCAL_PEERS_MAX {
                 // Any process on this host may connect without being granted anything. When the table is full, such a
                 // connection makes room for the next.
-                let idle = local_peers.iter().find(|(_, client)| client.places.is_empty()).map(|(token, _)| *token);
+                let idle = local_peers.iter().find(|(_, client)| client.slots.is_empty()).map(|(token, _)| *token);
                 let Some(idle) = idle.and_then(|token| local_peers.remove(&token)) else { continue };
                 let _ = poller.remove(&idle.connection);
             }
@@ -340,8 +340,8 @@ impl Shared {
                 connection,
                 counter_page: Arc::new(counter_page),
                 gone: Arc::new(AtomicBool::new(false)),
-                places: HashMap::new(),
-                place_next: 0,
+                slots: HashMap::new(),
+                slot_next: 0,
                 free: Vec::new(),
                 gate_next: 0,
             };
@@ -389,23 +389,23 @@ impl Shared {
         handed || client.connection.send(&answer, None).is_ok()
     }
 
-    /// Assigns a place on the counter page. Returns the answer, and the descriptor to send with it.
+    /// Assigns a slot on the counter page. Returns the answer, and the descriptor to send with it.
     fn attach(&self, client: &mut Client, given: GrantedMemory) -> Result<(Vec<u8>, Option<OwnedFd>), Refusal> {
-        let place = client.take_place()?;
-        let (gate, _) = client.counter_page.place(place as usize);
-        // Places are reused but gate numbers are not, so an old handle never fits a new buffer.
+        let slot = client.take_slot()?;
+        let (gate, _) = client.counter_page.place(slot as usize);
+        // Slots are reused but gate numbers are not, so an old handle never fits a new buffer.
         client.gate_next = client.gate_next.wrapping_add(1).max(1);
         let number = client.gate_next;
         gate.store(number, Ordering::SeqCst);
-        client.places.entry(given.right.clone()).or_default().push(place);
-        // The right may have been revoked since the check. The revocation either finds this place or is noticed here.
+        client.slots.entry(given.right.clone()).or_default().push(slot);
+        // The right may have been revoked since the check. The revocation either finds this slot or is noticed here.
         if !self.policy.holds(&given.right) {
             gate.store(0, Ordering::SeqCst);
             return Err(lost());
         }
         let mut answer = Vec::with_capacity(GRANTED_BYTES);
         answer.push(GRANTED);
-        answer.extend_from_slice(&place.to_le_bytes());
+        answer.extend_from_slice(&slot.to_le_bytes());
         answer.extend_from_slice(&number.to_le_bytes());
         answer.extend_from_slice(&given.base.to_le_bytes());
         answer.extend_from_slice(&given.size.to_le_bytes());
@@ -424,30 +424,30 @@ pub fn lost() -> Refusal {
 }
 
 impl Client {
-    fn take_place(&mut self) -> Result<u32, Refusal> {
-        if let Some(place) = self.free.pop() {
-            return Ok(place);
+    fn take_slot(&mut self) -> Result<u32, Refusal> {
+        if let Some(slot) = self.free.pop() {
+            return Ok(slot);
         }
-        if self.place_next as usize == PLACES {
+        if self.slot_next as usize == PLACES {
             return Err(Refusal::new(Code::TooLarge, format!("{PLACES} buffers are attached on this connection")));
         }
-        self.place_next += 1;
-        Ok(self.place_next - 1)
+        self.slot_next += 1;
+        Ok(self.slot_next - 1)
     }
 
     fn shut_all(&self) {
-        for place in self.places.values().flatten() {
-            self.counter_page.place(*place as usize).0.store(0, Ordering::SeqCst);
+        for slot in self.slots.values().flatten() {
+            self.counter_page.place(*slot as usize).0.store(0, Ordering::SeqCst);
         }
     }
 
-    /// Waits until no local peer is inside any place. Returns whether all have left.
+    /// Waits until no local peer is inside any slot. Returns whether all have left.
     fn wait_out(&self, until: Instant) -> bool {
         let inside = || {
-            self.places
+            self.slots
                 .values()
                 .flatten()
-                .any(|place| self.counter_page.place(*place as usize).1.load(Ordering::SeqCst) > 0)
+                .any(|slot| self.counter_page.place(*slot as usize).1.load(Ordering::SeqCst) > 0)
         };
         while inside() && !self.connection.is_over() {
             if clock::now() >= until {

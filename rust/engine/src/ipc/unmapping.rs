@@ -66,7 +66,7 @@ impl Watch {
     ) -> Option<Arc<MappedBuffer>> {
         let length = usize::try_from(granted.length).ok()?.checked_add(tail)?;
         let view = View::take(descriptor, granted.offset, length).ok()?;
-        let shown = local_peer.show(view, granted.place, granted.gate, granted.expires_at_ms);
+        let shown = local_peer.show(view, granted.slot, granted.gate, granted.expires_at_ms);
         self.add(local_peer).is_ok().then_some(shown)
     }
 

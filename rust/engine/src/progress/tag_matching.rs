@@ -377,8 +377,8 @@ impl Tables {
     }
 
     fn forget(&mut self, is_over: impl Fn(&LineKey, &Credit) -> bool) {
-        let places: Vec<LineKey> = self.lines.keys().cloned().collect();
-        for line_key in places {
+        let keys: Vec<LineKey> = self.lines.keys().cloned().collect();
+        for line_key in keys {
             self.change(&line_key, |line| line.credits.retain(|credit| !is_over(&line_key, credit)));
         }
     }

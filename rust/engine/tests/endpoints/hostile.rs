@@ -100,9 +100,9 @@ fn tls_detects_damaged_payloads() {
                 for round in 0..16 {
                     let until = || Instant::now() + Duration::from_millis(700);
                     let (mut data, mut into) = (pattern(100_000, round), vec![0; 150_000]);
-                    let place = 100_000 * (round % 4);
-                    let at = usize::try_from(place).unwrap();
-                    let write = [part(&advert, place, &mut data)];
+                    let position = 100_000 * (round % 4);
+                    let at = usize::try_from(position).unwrap();
+                    let write = [part(&advert, position, &mut data)];
                     let written = if round % 2 == 0 {
                         other.move_now(&link, Direction::Write, &write, until()).is_ok()
                     } else {
@@ -115,9 +115,9 @@ fn tls_detects_damaged_payloads() {
                     other.move_now(&clean, Direction::Read, &[part(&advert, 0, &mut whole)], soon()).unwrap();
                     // Everything that comes over the noisy path: the first range, and half of the second.
                     let read = other.move_now(&link, Direction::Read, &[part(&advert, 0, &mut into)], until()).is_ok();
-                    for place in (0..4).filter(|place| known[*place]) {
-                        let (from, to) = (place * 100_000, (place + 1) * 100_000);
-                        let case = format!("seed {seed}, round {round}, place {place}");
+                    for position in (0..4).filter(|position| known[*position]) {
+                        let (from, to) = (position * 100_000, (position + 1) * 100_000);
+                        let case = format!("seed {seed}, round {round}, position {position}");
                         assert!(whole[from..to] == model[from..to], "{case}: what was done is not what was written");
                         let to = to.min(into.len());
                         assert!(

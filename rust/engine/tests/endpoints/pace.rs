@@ -3,7 +3,7 @@
 //!
 //! It reads memory that Weft allocated (mapped here) and memory that was registered (copied by the kernel). Each is
 //! shown beside its lower bound: a plain copy within this process, and the kernel's copy alone. "Hot" reads the same
-//! place again and again; "scanning" goes through 64 MiB on both sides. The four measurements alternate, so that their
+//! bytes again and again; "scanning" goes through 64 MiB on both sides. The four measurements alternate, so that their
 //! ratios hold even if the machine's speed changes.
 
 use std::time::Instant;
@@ -18,10 +18,10 @@ const ROUNDS: usize = 7;
 
 /// The median time of `count` calls in nanoseconds; each call gets its position in the scan.
 fn p50(count: usize, step: usize, hot: bool, mut call: impl FnMut(usize)) -> u64 {
-    let places = SCAN_BYTES / step;
+    let slots = SCAN_BYTES / step;
     let mut took: Vec<u64> = (0..count)
         .map(|index| {
-            let at = if hot { 0 } else { index % places * step };
+            let at = if hot { 0 } else { index % slots * step };
             let started = Instant::now();
             call(at);
             u64::try_from(started.elapsed().as_nanos()).unwrap()

@@ -208,7 +208,7 @@ impl Drop for Pager {
 }
 
 impl Pager {
-    /// Unmaps what is left of the window at its original place. The program took over whatever it unmapped there or
+    /// Unmaps what is left of the window at its original address. The program took over whatever it unmapped there or
     /// moved elsewhere; what it moved has no permissions left.
     #[expect(unsafe_code, reason = "the one place where a window is unmapped")]
     fn unmap(&self) {

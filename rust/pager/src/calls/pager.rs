@@ -268,7 +268,7 @@ impl Pager {
             let server = WindowFaults::new_loop(&self.target, None, options);
             servers.push(Box::new(server.map_err(PagerError::system("create a fault loop"))?));
         }
-        let servers = servers.try_into().unwrap_or_else(|_| unreachable!("as many as there are places"));
+        let servers = servers.try_into().unwrap_or_else(|_| unreachable!("as many as there are slots"));
         InlineFaults::serve(self.memory.span, servers)
     }
 

@@ -127,7 +127,7 @@ impl Pager {
                 self.target.discard(mapped).map_err(PagerError::system("release a lost page"))?;
                 self.target.lost().remove(page, page + 1);
             }
-            if !self.place_written(page, source)? {
+            if !self.install_written(page, source)? {
                 self.overwrite(page * PAGE_BYTES, &data[index * PAGE..(index + 1) * PAGE])?;
             }
         }
@@ -135,7 +135,7 @@ impl Pager {
     }
 
     /// Installs a missing page as written; returns `false` if it is already present.
-    fn place_written(&self, page: u64, source: Span) -> Result<bool, PagerError> {
+    fn install_written(&self, page: u64, source: Span) -> Result<bool, PagerError> {
         let mut tries = 0;
         loop {
             let window = self.target.addresses();

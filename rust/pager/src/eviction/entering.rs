@@ -64,8 +64,7 @@ impl Job for Compression {
         let Self { compressor, staging, from, pages, admission } = self;
         compressor.clear();
         for index in bits_of(*pages) {
-            staging
-                .read(staging.page(from.place, index), |content| compressor.add(index as usize, content, *admission));
+            staging.read(staging.page(from.slot, index), |content| compressor.add(index as usize, content, *admission));
         }
     }
 }
@@ -116,7 +115,7 @@ impl Compression {
 pub(crate) struct Staged {
     pub block: u32,
     /// Where their content is.
-    pub place: usize,
+    pub slot: usize,
     pub pages: u64,
     /// Those of them that their home nodes do not have.
     pub changed: u64,

@@ -209,9 +209,9 @@ impl Evictor {
             // No thread copies from staging once the pages count as arrived.
             self.target.in_flight().have_left(first_of(left.block));
         }
-        let places = blocks.iter().fold(0, |places, (left, _)| places | 1 << left.place);
-        // A place that cannot be emptied is not used again, and eviction fails once none is left.
-        let _ = round.staging.recycle(places, round.local.budget.limit());
+        let slots = blocks.iter().fold(0, |slots, (left, _)| slots | 1 << left.slot);
+        // A slot that cannot be emptied is not used again, and eviction fails once none is left.
+        let _ = round.staging.recycle(slots, round.local.budget.limit());
         round.local.budget.give_back(pages);
         round.evicted += pages - blocks.iter().map(|(_, refused)| u64::from(refused.count_ones())).sum::<u64>();
     }

@@ -34,7 +34,7 @@ impl Evictor {
         for each in leaving {
             for (index, count) in runs_of(each.changed & self.target.in_flight().leaving_from(first_of(each.block))) {
                 let page = u64::from(each.block) * BLOCK_PAGES + u64::from(index);
-                writes.push((page * PAGE_BYTES, staging.pages(each.place, index, count)));
+                writes.push((page * PAGE_BYTES, staging.pages(each.slot, index, count)));
             }
         }
         // Neighbours then get neighbouring slots, in whichever order they were evicted, and return by one request.

@@ -37,12 +37,12 @@ impl Evictor {
         victim: &Victim,
         sends: bool,
     ) -> io::Result<Staged> {
-        let (block, place) = (victim.block, staging.place()?);
+        let (block, slot) = (victim.block, staging.slot()?);
         let first = u64::from(block) * BLOCK_PAGES;
         let mut unwritten = victim.unwritten;
         let moved = self.take_to(
             staging,
-            place,
+            slot,
             block,
             if sends { victim.pages } else { victim.known | unwritten },
             |window| {
@@ -55,7 +55,7 @@ impl Evictor {
             sums[index as usize] = sum;
             known |= 1 << index;
         });
-        let is_unchanged = |index: &u32| staging.checksum(staging.page(place, *index)) == sums[*index as usize];
+        let is_unchanged = |index: &u32| staging.checksum(staging.page(slot, *index)) == sums[*index as usize];
         let unchanged =
             bits_of(moved & (known | unwritten)).filter(is_unchanged).fold(0, |bits, index| bits | 1 << index);
         let changed = moved & !unchanged;
@@ -73,22 +73,22 @@ impl Evictor {
         let filled = bits_of(changed).filter(was_zero).fold(0, |bits, index| bits | 1 << index);
         let watched = moved & (known | unwritten) & !filled;
         local.forecast.left(block, watched.count_ones(), (changed & watched).count_ones());
-        Ok(Staged { block, place, pages: moved, changed })
+        Ok(Staged { block, slot, pages: moved, changed })
     }
 
-    /// Takes `pages` of a block to an empty place, as far as `may_leave` still names them once the window is locked. Returns
-    /// those that have left. The place is freed if that fails.
+    /// Takes `pages` of a block to an empty slot, as far as `may_leave` still names them once the window is locked. Returns
+    /// those that have left. The slot is freed if that fails.
     fn take_to(
         &self,
         staging: &Staging,
-        place: usize,
+        slot: usize,
         block: u32,
         pages: u64,
         mut may_leave: impl FnMut(&Window) -> io::Result<u64>,
     ) -> io::Result<u64> {
         if let Backend::Signals(memory) = self.target.backend() {
-            let taken = self.take_protected(memory, staging, place, block, pages);
-            return taken.or_else(|error| staging.free(1 << place).and(Err(error)));
+            let taken = self.take_protected(memory, staging, slot, block, pages);
+            return taken.or_else(|error| staging.free(1 << slot).and(Err(error)));
         }
         let window = self.target.settled(|| self.target.addresses());
         let parts = parts_of(&window, block, pages);
@@ -99,12 +99,12 @@ impl Evictor {
         let mut moved = 0;
         let result = parts.into_iter().try_for_each(|part| {
             staging.prepare(part, self.target.pagemap());
-            self.take_part(staging, place, block, part, &mut may_leave).map(|taken| moved |= taken)
+            self.take_part(staging, slot, block, part, &mut may_leave).map(|taken| moved |= taken)
         });
         // If this fails, a write here is not refused any more. The pages that were taken must go on.
         unlocked.into_iter().for_each(|span| drop(span.make_read_only()));
         match result {
-            Err(error) if moved == 0 => staging.free(1 << place).and(Err(error)),
+            Err(error) if moved == 0 => staging.free(1 << slot).and(Err(error)),
             _ => Ok(moved),
         }
     }
@@ -114,15 +114,15 @@ impl Evictor {
         &self,
         memory: &ProtectedPages,
         staging: &Staging,
-        place: usize,
+        slot: usize,
         block: u32,
         pages: u64,
     ) -> io::Result<u64> {
         let (target, window) = (&self.target, self.target.addresses_mut());
         let Some(part) = parts_of(&window, block, pages & target.share().bits(block)).pop() else { return Ok(0) };
         let mut in_flight = target.in_flight();
-        let taken = memory.take(part, staging.pages(place, 0, BLOCK_PAGES as u32))?;
-        in_flight.leave(first_of(block), taken, place);
+        let taken = memory.take(part, staging.pages(slot, 0, BLOCK_PAGES as u32))?;
+        in_flight.leave(first_of(block), taken, slot);
         target.share().remove(block, taken);
         Ok(taken)
     }
@@ -130,7 +130,7 @@ impl Evictor {
     fn take_part(
         &self,
         staging: &Staging,
-        place: usize,
+        slot: usize,
         block: u32,
         part: Pages,
         may_leave: &mut impl FnMut(&Window) -> io::Result<u64>,
@@ -145,11 +145,11 @@ impl Evictor {
         let has_moved = &|| target.collector().has_seen_move(uffd, ranges[0].start..ranges[ranges.len() - 1].end);
         let repeated = &|pages: Pages| pages.repeated_in(target.collector().seen());
         let source = Source { uffd: Some(uffd), pagemap: target.pagemap(), has_moved, repeated, gaps: 0 };
-        let take = || staging.take(now.unwrap_or(part.with(0)), place, source);
+        let take = || staging.take(now.unwrap_or(part.with(0)), slot, source);
         let is_reported = target.method() == Some(EvictionMethod::Copy);
         let (taken, messages) = if is_reported { target.collector().during(take) } else { (take(), Vec::new()) };
         let Taken { pages, reported } = taken.as_ref().copied().unwrap_or_default();
-        in_flight.leave(first_of(block), pages, place);
+        in_flight.leave(first_of(block), pages, slot);
         target.share().remove(block, pages);
         drop(in_flight);
         target.handle_messages(&mut window, part.with(reported).subtract_from(messages));
@@ -214,14 +214,14 @@ impl Evictor {
     /// # Errors
     /// The kernel's.
     pub fn move_out_and_back(&self, staging: &Staging, block: u32, pages: u64) -> io::Result<u64> {
-        let (place, first) = (staging.place()?, u64::from(block) * BLOCK_PAGES);
-        let moved = self.take_to(staging, place, block, pages, |_| Ok(pages))?;
-        self.put_back(staging, &Staged { block, place, pages: moved, changed: 0 }, moved);
+        let (slot, first) = (staging.slot()?, u64::from(block) * BLOCK_PAGES);
+        let moved = self.take_to(staging, slot, block, pages, |_| Ok(pages))?;
+        self.put_back(staging, &Staged { block, slot, pages: moved, changed: 0 }, moved);
         self.target.in_flight().have_left(first);
         if let Some(local) = self.target.local() {
             local.budget.give_back(u64::from(moved.count_ones()));
         }
-        staging.free(1 << place)?;
+        staging.free(1 << slot)?;
         Ok(moved)
     }
 
@@ -239,7 +239,7 @@ impl Evictor {
                 else {
                     break;
                 };
-                let content = staging.page(from.place, index);
+                let content = staging.page(from.slot, index);
                 // Memory that the program has locked or protected meanwhile takes no moved pages, but copies.
                 let result = self.target.installer().move_in(address, content).or_else(|halt| match halt.why {
                     Why::Changing => Err(halt),

@@ -70,11 +70,11 @@ impl InlineFaults {
             detail: format!("{WINDOWS_MAX} windows of this process already have their faults served inline"),
         })?;
         signal::on_missing_memory(resolve).map_err(PagerError::system("handle SIGBUS"))?;
-        for (place, server) in entry.servers.iter().zip(servers) {
+        for (slot, server) in entry.servers.iter().zip(servers) {
             // In a forked child, a server of the parent may be locked for ever; then there is one less. The others are
             // forgotten, because ending their connections here would end them for the parent too.
-            if let Ok(mut place) = place.try_lock() {
-                std::mem::forget(place.replace(server));
+            if let Ok(mut slot) = slot.try_lock() {
+                std::mem::forget(slot.replace(server));
             }
         }
         entry.start.store(span.base() as u64, Ordering::Release);
@@ -89,7 +89,7 @@ impl Drop for InlineFaults {
         if self.0.process.load(Ordering::Acquire) != Process::this().number() {
             return;
         }
-        let servers: Vec<_> = self.0.servers.iter().map(|place| place.lock_unpoisoned().take()).collect();
+        let servers: Vec<_> = self.0.servers.iter().map(|slot| slot.lock_unpoisoned().take()).collect();
         self.0.end.store(0, Ordering::Release);
         drop(servers);
     }

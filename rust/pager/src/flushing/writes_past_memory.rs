@@ -12,9 +12,9 @@ use crate::calls::pager::Pager;
 
 /// Stores pages at the home nodes of this window, which must be exclusive and have no other use: those of a private window,
 /// or of a file. The program learns from this window, as from any other, which home nodes refuse pages.
-pub struct PlaceSink(pub Arc<Pager>);
+pub struct TemporaryRegionSink(pub Arc<Pager>);
 
-impl PageSink for PlaceSink {
+impl PageSink for TemporaryRegionSink {
     fn write(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
         let mut sink = self.0.sink.lock_unpoisoned();
         let written = sink.as_mut().expect("an exclusive window has a sink").writer().write(writes, deadline);

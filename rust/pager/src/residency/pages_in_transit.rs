@@ -2,7 +2,7 @@
 //!
 //! A [`Remover`] takes pages out of the window. They keep their content here until their home nodes have it.
 //!
-//! Where pages are copied out, a place keeps its memory for the next ones, so the kernel need not allocate it again. Moved
+//! Where pages are copied out, a slot keeps its memory for the next ones, so the kernel need not allocate it again. Moved
 //! pages are always freed, because a zero-copy send may still read from them (decision 13).
 
 use std::io;
@@ -22,25 +22,25 @@ use crate::page_hash::checksum;
 /// Blocks that leave together: 4 MiB, so that the round trip to a home node hardly counts.
 pub(crate) const STAGED_BLOCKS: usize = 16;
 /// One batch is being written while the next is taken out.
-const PLACES: usize = 2 * STAGED_BLOCKS;
-const _: () = assert!(PLACES <= u64::BITS as usize, "sets of places are bits");
-/// Spare places take at most this part of a window's budget, on top of it.
+const SLOTS: usize = 2 * STAGED_BLOCKS;
+const _: () = assert!(SLOTS <= u64::BITS as usize, "sets of slots are bits");
+/// Spare slots take at most this part of a window's budget, on top of it.
 const SPARE_PART: u64 = 32;
-const PLACE_BYTES: usize = BLOCK_PAGES as usize * PAGE;
+const SLOT_BYTES: usize = BLOCK_PAGES as usize * PAGE;
 
-/// Memory for pages that are leaving, in places of one block each.
+/// Memory for pages that are leaving, in slots of one block each.
 pub(crate) struct Staging {
     method: EvictionMethod,
     /// `None` where [protected pages](super::protected_pages) are taken out by their owner.
     remover: Option<Box<dyn Remover>>,
     memory: Mapping,
-    places: Mutex<Places>,
+    slots: Mutex<Slots>,
     /// The checksum of a page of zeros.
     pub zeros_checksum: u64,
 }
 
-/// The places that hold no page on its way.
-struct Places {
+/// The slots that hold no page on its way.
+struct Slots {
     /// As bits. The lowest is taken first, so that a batch gets neighbours.
     empty: u64,
     /// As bits: those that still have pages, to copy others into.
@@ -53,7 +53,7 @@ impl Staging {
     /// # Errors
     /// The kernel's.
     pub fn new(method: EvictionMethod) -> io::Result<Self> {
-        let memory = Mapping::missing(PLACES * PLACE_BYTES, true)?;
+        let memory = Mapping::missing(SLOTS * SLOT_BYTES, true)?;
         memory.keep_from_children()?;
         memory.span().keep_small()?;
         let remover: Option<Box<dyn Remover>> = match method {
@@ -61,48 +61,48 @@ impl Staging {
             EvictionMethod::Copy => Some(Box::new(Copier::new()?)),
             EvictionMethod::Protect => None,
         };
-        let places = Places { empty: low_bits(PLACES as u32), spare: 0 };
-        Ok(Self { method, remover, memory, places: Mutex::new(places), zeros_checksum: checksum(&[0; PAGE]) })
+        let slots = Slots { empty: low_bits(SLOTS as u32), spare: 0 };
+        Ok(Self { method, remover, memory, slots: Mutex::new(slots), zeros_checksum: checksum(&[0; PAGE]) })
     }
 
-    /// Takes a place for pages that leave. There are enough for twice [`STAGED_BLOCKS`].
+    /// Takes a slot for pages that leave. There are enough for twice [`STAGED_BLOCKS`].
     ///
     /// # Errors
     /// None is left, because earlier ones could not be freed.
-    pub fn place(&self) -> io::Result<usize> {
-        let places = &mut *self.places.lock_unpoisoned();
-        let unused = if places.spare == 0 { &mut places.empty } else { &mut places.spare };
-        let place = bits_of(*unused).next().ok_or_else(|| io::Error::other("their memory could not be freed"))?;
-        *unused &= !(1 << place);
-        Ok(place as usize)
+    pub fn slot(&self) -> io::Result<usize> {
+        let slots = &mut *self.slots.lock_unpoisoned();
+        let unused = if slots.spare == 0 { &mut slots.empty } else { &mut slots.spare };
+        let slot = bits_of(*unused).next().ok_or_else(|| io::Error::other("their memory could not be freed"))?;
+        *unused &= !(1 << slot);
+        Ok(slot as usize)
     }
 
-    /// As [`free`](Self::free), but where pages are copied, as many places stay spare as a budget of `limit_pages` allows.
+    /// As [`free`](Self::free), but where pages are copied, as many slots stay spare as a budget of `limit_pages` allows.
     ///
     /// # Errors
     /// As there.
-    pub fn recycle(&self, places: u64, limit_pages: u64) -> io::Result<()> {
+    pub fn recycle(&self, slots: u64, limit_pages: u64) -> io::Result<()> {
         if self.method == EvictionMethod::Move {
-            return self.free(places);
+            return self.free(slots);
         }
-        let mut all = self.places.lock_unpoisoned();
-        let (unused, count) = (all.spare | places, limit_pages / SPARE_PART / BLOCK_PAGES);
-        all.spare = bits_of(unused).take(count as usize).fold(0, |bits, place| bits | 1 << place);
+        let mut all = self.slots.lock_unpoisoned();
+        let (unused, count) = (all.spare | slots, limit_pages / SPARE_PART / BLOCK_PAGES);
+        all.spare = bits_of(unused).take(count as usize).fold(0, |bits, slot| bits | 1 << slot);
         let rest = unused & !all.spare;
         drop(all);
         self.free(rest)
     }
 
-    /// Ends the use of `places`, given as bits, whose pages have left. Neighbours are freed by one call, because each call
+    /// Ends the use of `slots`, given as bits, whose pages have left. Neighbours are freed by one call, because each call
     /// interrupts the other CPUs to flush their TLBs.
     ///
     /// # Errors
-    /// The kernel's. Places that it could not free are not used again.
-    pub fn free(&self, places: u64) -> io::Result<()> {
+    /// The kernel's. Slots that it could not free are not used again.
+    pub fn free(&self, slots: u64) -> io::Result<()> {
         let mut result = Ok(());
-        for (first, count) in runs_of(places) {
+        for (first, count) in runs_of(slots) {
             match self.pages(first as usize, 0, count * BLOCK_PAGES as u32).unlock_and_discard() {
-                Ok(()) => self.places.lock_unpoisoned().empty |= low_bits(count) << first,
+                Ok(()) => self.slots.lock_unpoisoned().empty |= low_bits(count) << first,
                 Err(error) => result = Err(error),
             }
         }
@@ -110,17 +110,17 @@ impl Staging {
     }
 
     /// The memory of one page.
-    pub fn page(&self, place: usize, index: u32) -> Span {
-        self.pages(place, index, 1)
+    pub fn page(&self, slot: usize, index: u32) -> Span {
+        self.pages(slot, index, 1)
     }
 
-    /// The memory of some pages of one place.
-    pub fn pages(&self, place: usize, index: u32, count: u32) -> Span {
-        let start = place * PLACE_BYTES + index as usize * PAGE;
-        self.memory.span().part(start, count as usize * PAGE).expect("within its place")
+    /// The memory of some pages of one slot.
+    pub fn pages(&self, slot: usize, index: u32, count: u32) -> Span {
+        let start = slot * SLOT_BYTES + index as usize * PAGE;
+        self.memory.span().part(start, count as usize * PAGE).expect("within its slot")
     }
 
-    /// The checksum of a page that has left the window. Only the thread that has its place may ask.
+    /// The checksum of a page that has left the window. Only the thread that has its slot may ask.
     pub fn checksum(&self, page: Span) -> u64 {
         self.read(page, checksum)
     }
@@ -132,7 +132,7 @@ impl Staging {
         assert!(
             page.base() >= memory.base() && page.base() as usize + page.len() <= memory.base() as usize + memory.len()
         );
-        // SAFETY: the program cannot reach this memory. Only the kernel writes to it, for the thread that has the place.
+        // SAFETY: the program cannot reach this memory. Only the kernel writes to it, for the thread that has the slot.
         reader(unsafe { page.bytes() })
     }
 
@@ -145,10 +145,10 @@ impl Staging {
     ///
     /// # Errors
     /// As there.
-    pub fn take(&self, pages: Pages, place: usize, source: Source<'_>) -> io::Result<Taken> {
+    pub fn take(&self, pages: Pages, slot: usize, source: Source<'_>) -> io::Result<Taken> {
         let (_eviction, pinned) = Eviction::begin(pages.base);
         let remover = self.remover.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-        remover.take(pages.with(pages.bits & !pinned), self.pages(place, 0, BLOCK_PAGES as u32), source)
+        remover.take(pages.with(pages.bits & !pinned), self.pages(slot, 0, BLOCK_PAGES as u32), source)
     }
 
     /// See [`Remover::takes_zeros`].
@@ -163,29 +163,28 @@ mod tests {
     use weft_sys::skipped_tests::or_skip;
 
     #[test]
-    fn recycled_places_keep_their_pages_within_a_part_of_the_budget() {
+    fn recycled_slots_keep_their_pages_within_a_part_of_the_budget() {
         let Some(staging) = or_skip(Staging::new(EvictionMethod::Copy)) else { return };
-        let places = [(); 3].map(|()| staging.place().expect("a place"));
-        let (memory, pagemap) =
-            (|place| staging.pages(place, 0, BLOCK_PAGES as u32), Pagemap::open().expect("page map"));
-        let is_resident = |place| pagemap.resident_bits(memory(place).base() as u64).expect("scan") != 0;
-        places.into_iter().for_each(|place| memory(place).unshare().expect("writable"));
-        staging.recycle(places.iter().map(|place| 1 << place).sum(), 2 * SPARE_PART * BLOCK_PAGES).expect("freed");
-        assert_eq!(places.map(is_resident), [true, true, false]);
-        assert_eq!(staging.place().expect("a place"), places[0]);
+        let slots = [(); 3].map(|()| staging.slot().expect("a slot"));
+        let (memory, pagemap) = (|slot| staging.pages(slot, 0, BLOCK_PAGES as u32), Pagemap::open().expect("page map"));
+        let is_resident = |slot| pagemap.resident_bits(memory(slot).base() as u64).expect("scan") != 0;
+        slots.into_iter().for_each(|slot| memory(slot).unshare().expect("writable"));
+        staging.recycle(slots.iter().map(|slot| 1 << slot).sum(), 2 * SPARE_PART * BLOCK_PAGES).expect("freed");
+        assert_eq!(slots.map(is_resident), [true, true, false]);
+        assert_eq!(staging.slot().expect("a slot"), slots[0]);
         staging.recycle(0, 0).expect("freed");
-        assert_eq!(places.map(is_resident), [true, false, false], "only the one in use keeps its pages");
+        assert_eq!(slots.map(is_resident), [true, false, false], "only the one in use keeps its pages");
     }
 
     #[test]
-    fn freeing_spares_the_places_in_between() {
+    fn freeing_spares_the_slots_in_between() {
         let Some(staging) = or_skip(Staging::new(EvictionMethod::Copy)) else { return };
-        let places = [(); 5].map(|()| staging.place().expect("a place"));
-        let memory = |place| staging.pages(place, 0, BLOCK_PAGES as u32);
-        places.into_iter().for_each(|place| memory(place).unshare().expect("writable"));
-        staging.free(1 << places[0] | 1 << places[1] | 1 << places[3]).expect("freed");
+        let slots = [(); 5].map(|()| staging.slot().expect("a slot"));
+        let memory = |slot| staging.pages(slot, 0, BLOCK_PAGES as u32);
+        slots.into_iter().for_each(|slot| memory(slot).unshare().expect("writable"));
+        staging.free(1 << slots[0] | 1 << slots[1] | 1 << slots[3]).expect("freed");
         let pagemap = Pagemap::open().expect("page map");
-        let resident = places.map(|place| pagemap.resident_bits(memory(place).base() as u64).expect("scan"));
+        let resident = slots.map(|slot| pagemap.resident_bits(memory(slot).base() as u64).expect("scan"));
         assert_eq!(resident, [0, 0, u64::MAX, 0, u64::MAX]);
     }
 }

@@ -162,12 +162,12 @@ impl ProtectedPages {
         runs.for_each(|run| self.reveal(&mut state, run));
     }
 
-    /// Takes resident pages to their positions in `place`, and returns them as bits. Locked pages and io_uring's buffers stay.
+    /// Takes resident pages to their positions in `slot`, and returns them as bits. Locked pages and io_uring's buffers stay.
     /// No fault may be read meanwhile.
     ///
     /// # Errors
     /// A write to them could be lost; none was taken.
-    pub fn take(&self, pages: Pages, place: Span) -> io::Result<u64> {
+    pub fn take(&self, pages: Pages, slot: Span) -> io::Result<u64> {
         let mut check = self.pin_check.lock_unpoisoned();
         if check.has_failed {
             // Hiding pages in vain would make the program's system calls fail.
@@ -180,7 +180,7 @@ impl ProtectedPages {
         // Hidden pages cannot be pinned anew, so the result holds until they are freed.
         let copied = check.unpinned(hidden).and_then(|bits| {
             for (index, count) in runs_of(bits) {
-                let target = place.part(index as usize * PAGE, count as usize * PAGE).expect("a place has a block");
+                let target = slot.part(index as usize * PAGE, count as usize * PAGE).expect("a slot has a block");
                 self.backing.read(pages.span(index, count).base() as u64, target)?;
             }
             Ok(bits)

@@ -72,10 +72,10 @@ impl Extractor {
             self.staging.span().unlock_and_discard().ok()?;
             *used = 0;
         }
-        let place = self.staging.span().part(*used * PAGE, PAGE).expect("it has a free page");
-        mover.take_one(address, place, &self.pagemap).then(|| {
+        let slot = self.staging.span().part(*used * PAGE, PAGE).expect("it has a free page");
+        mover.take_one(address, slot, &self.pagemap).then(|| {
             *used += 1;
-            content_of(place)
+            content_of(slot)
         })
     }
 
@@ -112,18 +112,18 @@ impl Extractor {
 
     fn copy_out(&self, address: u64) -> Option<Bytes> {
         let Method::Copy { copier, uffd } = &self.method else { return None };
-        let (pages, place) = (Pages { base: address, bits: 1 }, self.staging.span());
+        let (pages, slot) = (Pages { base: address, bits: 1 }, self.staging.span());
         let pagemap = &self.pagemap;
         let source = Source { uffd: uffd.as_ref(), pagemap, has_moved: &|| false, repeated: &|_| 0, gaps: 0 };
         let take = || {
             copier.prepare(pages, pagemap);
-            copier.take(pages, place, source).is_ok_and(|taken| taken.pages == 1)
+            copier.take(pages, slot, source).is_ok_and(|taken| taken.pages == 1)
         };
         let again = || {
             reclaim::collect_new_pages();
             take()
         };
-        (take() || again()).then(|| content_of(place))
+        (take() || again()).then(|| content_of(slot))
     }
 }
 
@@ -141,9 +141,9 @@ fn set_aside(target: &WindowState, window: &mut Window, from: u64) -> io::Result
     moved
 }
 
-/// The first page of the staging memory at `place`.
-fn content_of(place: Span) -> Bytes {
+/// The first page of the staging memory at `slot`.
+fn content_of(slot: Span) -> Bytes {
     let mut content = [0; PAGE];
-    place.part(0, PAGE).expect("at least a page").copy_to(&mut content);
+    slot.part(0, PAGE).expect("at least a page").copy_to(&mut content);
     content.into()
 }

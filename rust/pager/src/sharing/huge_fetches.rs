@@ -46,7 +46,7 @@ impl HugeFetches {
         };
         let Owner::Remote(node) = owner else {
             memory.count_fault(clock::since(since), Resolution::Local);
-            memory.place(page, None, true);
+            memory.install_page(page, None, true);
             return true;
         };
         self.fetches.entry(page).or_insert_with(|| {
@@ -86,7 +86,7 @@ impl HugeFetches {
                 memory.mark_lost(page, error);
             } else {
                 memory.count_fault(clock::since(fetch.since), Resolution::Fetched(fetch.node));
-                memory.place(page, Some(Span::of_const(&fetch.buffer)), true);
+                memory.install_page(page, Some(Span::of_const(&fetch.buffer)), true);
             }
             false
         });

@@ -71,7 +71,7 @@ impl RangeMemory {
     }
 
     /// Maps a missing page from `source`, or as zeros. Returns `false` if it is marked as lost instead.
-    pub fn place(&self, page: u64, source: Option<Span>, for_writing: bool) -> bool {
+    pub fn install_page(&self, page: u64, source: Option<Span>, for_writing: bool) -> bool {
         let (target, pages, len) = (&self.target, self.small_pages(page), self.terms.page_bytes as usize);
         let is_protected = self.terms.mode == Mode::Coherent && !for_writing;
         // Before any thread resumes, because it may ask for the count.
@@ -192,7 +192,7 @@ impl Host for RangeMemory {
     }
 
     fn install(&mut self, page: u64, content: Option<&Bytes>, for_writing: bool) -> bool {
-        self.place(page, content.map(|bytes| Span::of_const(bytes)), for_writing)
+        self.install_page(page, content.map(|bytes| Span::of_const(bytes)), for_writing)
     }
 
     fn unprotect(&mut self, page: u64) {

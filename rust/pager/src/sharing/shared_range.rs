@@ -28,7 +28,7 @@ const JOIN_DEADLINE: Duration = Duration::from_secs(12);
 /// How long members that are listed as offline get to respond. Their heartbeats may only be late.
 const OFFLINE_GRACE: Duration = Duration::from_secs(3);
 
-/// A pager's place in a shared range.
+/// A pager's membership in a shared range.
 #[derive(Clone)]
 pub struct SharedRange {
     target: Arc<WindowState>,

@@ -124,7 +124,7 @@ impl WindowState {
             let part = content.after(index);
             // Replace the marks of lost pages first: a thread that scans up to one must find the page there.
             self.replace_marks(window, address, page + u64::from(index), run, part)
-                .and_then(|()| self.place(address, page + u64::from(index), run, part, written))
+                .and_then(|()| self.install_run(address, page + u64::from(index), run, part, written))
                 .map_err(|halt| Halt { done: index as usize * PAGE + halt.done, why: halt.why })?;
             index += run;
         }
@@ -132,7 +132,14 @@ impl WindowState {
     }
 
     /// Puts `count` pages from `first` on at `address`, except where a page is already present.
-    pub fn place(&self, address: u64, first: u64, count: u32, content: Content, written: bool) -> Result<(), Halt> {
+    pub fn install_run(
+        &self,
+        address: u64,
+        first: u64,
+        count: u32,
+        content: Content,
+        written: bool,
+    ) -> Result<(), Halt> {
         let len = count as usize * PAGE;
         let watched = !written && self.tracks_writes() && self.watches(first);
         let mut done = 0;
@@ -209,7 +216,7 @@ impl WindowState {
             };
             self.uncover(window, page, page + 1);
             // If this fails, no page of the run counts as placed.
-            self.place(address + u64::from(index) * PAGE_BYTES, page, 1, Content::Bytes(source), false)
+            self.install_run(address + u64::from(index) * PAGE_BYTES, page, 1, Content::Bytes(source), false)
                 .map_err(|halt| Halt { done: 0, ..halt })?;
             self.lost().remove(page, page + 1);
         }

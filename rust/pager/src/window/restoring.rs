@@ -46,7 +46,7 @@ impl Restorer {
             };
             let count = (content.len() / PAGE) as u32;
             // A changed page counts as written, because the window has its only copy from now on.
-            let result = target.place(address, page, count, Content::Bytes(content), written || is_changed);
+            let result = target.install_run(address, page, count, Content::Bytes(content), written || is_changed);
             let done = result.as_ref().map_or_else(|halt| (halt.done / PAGE) as u64, |()| count.into());
             target.lost().remove(page, page + done);
             drop(window);
@@ -86,13 +86,13 @@ impl WindowState {
         loop {
             let window = self.addresses();
             let in_flight = self.in_flight();
-            let (Some((place, index)), Some((address, _))) =
+            let (Some((slot, index)), Some((address, _))) =
                 (in_flight.leaving(page), window.address_of(page * PAGE_BYTES))
             else {
                 return false;
             };
             // Counts as written: should its home refuse it, this is the only copy.
-            match self.installer().copy(address, staging.page(place, index), false) {
+            match self.installer().copy(address, staging.page(slot, index), false) {
                 Ok(()) => {
                     self.arrived(page, 1, None);
                     self.counters().pages_brought_back.add(1);

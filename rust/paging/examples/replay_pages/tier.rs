@@ -28,7 +28,7 @@ pub enum Spared {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum PageState {
     Untouched,
     Uncompressed { is_used: bool },
     Tier(u64),
@@ -36,7 +36,7 @@ enum Place {
 }
 
 struct Memory {
-    places: Vec<Place>,
+    states: Vec<PageState>,
     policy: FarthestFirst,
     tier: BTreeMap<u64, usize>,
     size: TierSize,
@@ -49,37 +49,37 @@ struct Memory {
 impl Memory {
     /// Returns whether the page had to be brought from somewhere.
     fn install(&mut self, page: usize, is_used: bool) -> bool {
-        let before = self.places[page];
+        let before = self.states[page];
         match before {
-            Place::Uncompressed { .. } => return false,
-            Place::Tier(at) => drop(self.tier.remove(&at)),
-            Place::Untouched | Place::Away(_) => {}
+            PageState::Uncompressed { .. } => return false,
+            PageState::Tier(at) => drop(self.tier.remove(&at)),
+            PageState::Untouched | PageState::Away(_) => {}
         }
         self.uncompressed += 1;
         while self.uncompressed + self.tier.len() as u64 / RATIO > self.capacity {
             self.make_room();
         }
-        self.places[page] = Place::Uncompressed { is_used };
+        self.states[page] = PageState::Uncompressed { is_used };
         self.policy.arrived((page as u64 / BLOCK_PAGES) as u32);
-        before != Place::Untouched
+        before != PageState::Untouched
     }
 
     fn make_room(&mut self) {
         if self.tier.len() as u64 > self.size.pages(self.capacity) * RATIO {
-            self.places[self.tier.pop_first().expect("it is too large").1] = Place::Away(self.left);
+            self.states[self.tier.pop_first().expect("it is too large").1] = PageState::Away(self.left);
             self.left += 1;
             return;
         }
         let block = self.policy.next().expect("a block that is here");
         let first = block as usize * BLOCK_PAGES as usize;
-        for page in first..self.places.len().min(first + BLOCK_PAGES as usize) {
-            match self.places[page] {
-                Place::Uncompressed { is_used: true } => {
-                    self.places[page] = Place::Uncompressed { is_used: false };
+        for page in first..self.states.len().min(first + BLOCK_PAGES as usize) {
+            match self.states[page] {
+                PageState::Uncompressed { is_used: true } => {
+                    self.states[page] = PageState::Uncompressed { is_used: false };
                     self.policy.stayed(block);
                 }
-                Place::Uncompressed { is_used: false } => {
-                    self.places[page] = Place::Tier(self.entered);
+                PageState::Uncompressed { is_used: false } => {
+                    self.states[page] = PageState::Tier(self.entered);
                     self.tier.insert(self.entered, page);
                     (self.entered, self.uncompressed) = (self.entered + 1, self.uncompressed - 1);
                 }
@@ -92,7 +92,7 @@ impl Memory {
 /// The seconds that a trace waits with `capacity` pages of local memory.
 pub fn waited_s(trace: &Trace, capacity: u64, spared: Spared) -> f64 {
     let mut memory = Memory {
-        places: vec![Place::Untouched; trace.pages as usize],
+        states: vec![PageState::Untouched; trace.pages as usize],
         policy: FarthestFirst::new(trace.pages.div_ceil(BLOCK_PAGES)),
         tier: BTreeMap::new(),
         size: TierSize::default(),
@@ -105,26 +105,26 @@ pub fn waited_s(trace: &Trace, capacity: u64, spared: Spared) -> f64 {
     let limit = |page: u64| trace.pages.saturating_sub(page).min(BLOCK_PAGES) as u32;
     let mut waited_us = 0;
     for page in trace.touches.iter().map(|page| *page as usize) {
-        let place = memory.places[page];
-        match place {
-            Place::Uncompressed { is_used: false } if spared == Spared::Touched => {
-                memory.places[page] = Place::Uncompressed { is_used: true };
+        let state = memory.states[page];
+        match state {
+            PageState::Uncompressed { is_used: false } if spared == Spared::Touched => {
+                memory.states[page] = PageState::Uncompressed { is_used: true };
                 waited_us += WATCHED_US;
                 continue;
             }
-            Place::Uncompressed { .. } => continue,
-            Place::Untouched => {}
-            Place::Tier(at) => {
+            PageState::Uncompressed { .. } => continue,
+            PageState::Untouched => {}
+            PageState::Tier(at) => {
                 memory.size.near_fault(memory.entered - at, capacity);
                 waited_us += NEAR_US;
             }
-            Place::Away(at) => {
+            PageState::Away(at) => {
                 memory.size.far_fault(memory.left - at, FAR_US, RATIO as f64, capacity);
                 waited_us += FAR_US;
             }
         }
-        memory.install(page, spared == Spared::Restored && matches!(place, Place::Tier(_)));
-        if place != Place::Untouched {
+        memory.install(page, spared == Spared::Restored && matches!(state, PageState::Tier(_)));
+        if state != PageState::Untouched {
             let advice = prefetcher.advise_touch(&Touch {
                 page: page as u64,
                 thread: 0,

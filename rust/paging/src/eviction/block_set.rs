@@ -12,14 +12,14 @@ pub(super) struct BlockSet {
 impl BlockSet {
     /// Adds a block; returns whether it was new.
     pub fn insert(&mut self, block: u32) -> bool {
-        let (index, bit) = place(block);
+        let (index, bit) = position(block);
         let word = self.words.entry(index).or_default();
         std::mem::replace(word, *word | bit) & bit == 0
     }
 
     /// Removes a block; returns whether it was there.
     pub fn remove(&mut self, block: u32) -> bool {
-        let (index, bit) = place(block);
+        let (index, bit) = position(block);
         let Some(word) = self.words.get_mut(&index).filter(|word| **word & bit != 0) else { return false };
         *word &= !bit;
         if *word == 0 {
@@ -51,7 +51,7 @@ impl BlockSet {
     }
 }
 
-fn place(block: u32) -> (u32, u64) {
+fn position(block: u32) -> (u32, u64) {
     (block / 64, 1 << (block % 64))
 }
 

@@ -85,7 +85,7 @@ impl Model {
     }
 
     /// As `UFFDIO_COPY`: it never replaces a present page.
-    fn place(&mut self, page: u64, content: u64) {
+    fn install_page(&mut self, page: u64, content: u64) {
         if !matches!(self.pages[page as usize], Page::Resident(_)) {
             self.wrong = self.wrong.or((content != self.truth[page as usize]).then_some(page));
             self.set(page, Page::Resident(content));
@@ -95,7 +95,7 @@ impl Model {
 
     fn restore_page(&mut self, page: u64) {
         if let Page::Compressed(content) = self.pages[page as usize] {
-            self.place(page, content);
+            self.install_page(page, content);
         }
     }
 }
@@ -106,7 +106,7 @@ impl Memory for Model {
 
     fn resolve_at_once(&mut self, fault: &Fault) -> bool {
         let content = self.in_flight.leaving(fault.page).map(|_| self.leaving[&fault.page]);
-        content.map(|content| self.place(fault.page, content)).is_some()
+        content.map(|content| self.install_page(fault.page, content)).is_some()
     }
 
     fn is_restorable(&mut self, page: u64) -> bool {
@@ -162,7 +162,7 @@ impl Memory for Model {
     fn install(&mut self, read: &Read, reply: Vec<u64>, _touched: Option<&Fault>) -> Result<(), ()> {
         for (page, content) in read.run.pages().zip(reply) {
             if !self.is_stale(read, page) || self.flaw == Some(Flaw::InstallsStalePages) {
-                self.place(page, content);
+                self.install_page(page, content);
             } else if self.flaw != Some(Flaw::ForgetsToWake) {
                 self.stale_pages += 1;
                 self.wake(page);

@@ -25,9 +25,9 @@ impl Thread {
         if is_for_process && self.shown_mask(0) != 0 && has_siblings() {
             refuse("another thread");
         }
-        let place = &self.pending[usize::from(is_for_process)];
-        if place.get().signal == 0 {
-            place.set(info);
+        let slot = &self.pending[usize::from(is_for_process)];
+        if slot.get().signal == 0 {
+            slot.set(info);
         }
         if HAS_SIGNALFD.load(Ordering::Relaxed) {
             refuse("a signalfd");
@@ -35,11 +35,11 @@ impl Thread {
     }
 
     pub fn take_pending(&self) -> Option<Info> {
-        self.pending.iter().map(|place| place.take()).find(|info| info.signal != 0)
+        self.pending.iter().map(|slot| slot.take()).find(|info| info.signal != 0)
     }
 
     pub fn has_pending(&self) -> bool {
-        self.pending.iter().any(|place| place.get().signal != 0)
+        self.pending.iter().any(|slot| slot.get().signal != 0)
     }
 
     /// The program asks for a `signalfd` that includes SIGSYS.

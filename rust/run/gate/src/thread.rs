@@ -268,7 +268,7 @@ impl Thread {
     }
 
     pub fn discard_pending(&self) {
-        self.pending.iter().for_each(|place| _ = place.take());
+        self.pending.iter().for_each(|slot| _ = slot.take());
     }
 
     /// The stack on which its signals arrive.

@@ -97,7 +97,7 @@ impl Mailbox {
         let mut bytes = [0; REQUEST_BYTES_MAX];
         postcard::to_slice(&request, &mut bytes).expect("every request fits");
         advance(FREE, WRITING);
-        self.request.iter().zip(bytes).for_each(|(place, byte)| place.store(byte, SeqCst));
+        self.request.iter().zip(bytes).for_each(|(slot, byte)| slot.store(byte, SeqCst));
         self.state.store(POSTED, SeqCst);
         ring();
         advance(ANSWERED, WRITING);

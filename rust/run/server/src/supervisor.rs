@@ -63,16 +63,16 @@ pub enum Said {
         age_ms: u64,
     },
     Use(Use),
-    /// It needs another place: a temporary region of this size.
-    Place {
+    /// It needs another temporary region, of this size.
+    Region {
         size_bytes: u64,
     },
-    /// That place is empty, and no longer needed.
-    ReleasePlace {
+    /// That region is empty, and no longer needed.
+    ReleaseRegion {
         number: usize,
     },
-    /// How a place fares. `layouts` counts the [`Heard::Layout`] it has taken, and `is_settled` is about the last of them.
-    PlaceState {
+    /// How a region fares. `layouts` counts the [`Heard::Layout`] it has taken, and `is_settled` is about the last of them.
+    RegionState {
         number: usize,
         layouts: u64,
         is_settled: bool,
@@ -157,19 +157,19 @@ pub enum Heard {
     Local {
         size_bytes: u64,
     },
-    /// The place that was asked for is late, because the cluster is unreachable. Repeated while that lasts.
+    /// The region that was asked for is late, because the cluster is unreachable. Repeated while that lasts.
     Outage {},
-    Place(Box<PlaceInfo>),
-    /// There is no place to be had now.
-    NoPlace {
+    Region(Box<TemporaryRegionInfo>),
+    /// There is no region to be had now.
+    NoRegion {
         reason: String,
     },
-    /// The lease of a place was renewed.
+    /// The lease of a region was renewed.
     Grant {
         number: usize,
         grant: Vec<u8>,
     },
-    /// The extents of a place are elsewhere from now on.
+    /// The extents of a region are elsewhere from now on.
     Layout {
         number: usize,
         region: RegionInfo,
@@ -183,10 +183,10 @@ pub enum Heard {
 
 /// A temporary region, with the right to write to it.
 #[derive(Debug, Deserialize)]
-pub struct PlaceInfo {
+pub struct TemporaryRegionInfo {
     pub size_bytes: u64,
     pub cluster_id: [u8; 16],
-    /// Proves to lenders that the process belongs to the cluster. Access to the place takes the grant too.
+    /// Proves to lenders that the process belongs to the cluster. Access to the region takes the grant too.
     pub secret: Vec<u8>,
     pub holder: String,
     pub incarnation: u64,

@@ -239,10 +239,10 @@ impl ArrayChannel {
     pub fn unequal_stripes(&mut self, access: &ArrayAccess, stripes: &[u64]) -> Result<Vec<u64>, ArrayError> {
         let (router, mut batches, mut compared) = (&access.placement.router, Vec::new(), Vec::new());
         for stripe in stripes {
-            let place = stripe.checked_mul(STRIPE_BYTES).and_then(|offset| router.locate_byte(offset));
-            let place = place.ok_or(ArrayError::OutOfRange)?;
-            let number = u32::try_from(place.offset / STRIPE_BYTES).map_err(|_| ArrayError::OutOfRange)?;
-            if let replicas @ [_, _, ..] = router.homes_of(place.extent as usize).replicas {
+            let location = stripe.checked_mul(STRIPE_BYTES).and_then(|offset| router.locate_byte(offset));
+            let location = location.ok_or(ArrayError::OutOfRange)?;
+            let number = u32::try_from(location.offset / STRIPE_BYTES).map_err(|_| ArrayError::OutOfRange)?;
+            if let replicas @ [_, _, ..] = router.homes_of(location.extent as usize).replicas {
                 compared.push((*stripe, batches.len()..batches.len() + replicas.len()));
                 batches.extend(replicas.iter().map(|home| digest(*home, vec![number])));
             }

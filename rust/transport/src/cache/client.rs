@@ -21,7 +21,7 @@ use weft_wire::{CacheHead, CacheOperation, Code};
 
 use super::LEASE;
 use super::call::{Call, Wanted};
-use super::placement::{EARLIER_HOMES_MAX, EarlierWeights, Place, Placement};
+use super::placement::{EARLIER_HOMES_MAX, EarlierWeights, Location, Placement};
 use crate::{ConnectOptions, Identity, TcpLane, TransportError};
 
 /// How long a lender that failed is left alone.
@@ -203,10 +203,10 @@ impl CacheClient {
     /// Removes blocks, and returns the size of each that was there.
     pub fn remove(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<u64>> {
         let lenders = self.lenders();
-        let places = lenders.places(blocks);
-        let earlier = self.remove_from_earlier_homes(&lenders, blocks, &places);
+        let locations = lenders.locations(blocks);
+        let earlier = self.remove_from_earlier_homes(&lenders, blocks, &locations);
         let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.sizes(CacheOperation::Drop, blocks);
-        let removed = self.at_lenders(&lenders, at_homes(blocks, &places), Mode::with(CacheHead::STRICT), &step);
+        let removed = self.at_lenders(&lenders, at_homes(blocks, &locations), Mode::with(CacheHead::STRICT), &step);
         removed.into_iter().zip(earlier).map(|(at_home, elsewhere)| at_home.or(elsewhere)).collect()
     }
 
@@ -214,16 +214,16 @@ impl CacheClient {
     pub fn put(&self, blocks: &[KeyedSpan<'_>], lasts_ms: u64) -> Vec<bool> {
         let (lenders, mode) = (self.lenders(), Mode { lasts_ms, ..Mode::default() });
         let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.put(blocks, false);
-        self.at_lenders(&lenders, at_homes(blocks, &lenders.places(blocks)), mode, &step)
+        self.at_lenders(&lenders, at_homes(blocks, &lenders.locations(blocks)), mode, &step)
     }
 
     /// Stores blocks in place of those that are there. Returns for each whether it was stored.
     pub fn replace(&self, blocks: &[KeyedSpan<'_>], lasts_ms: u64) -> Vec<bool> {
         let (lenders, mode) = (self.lenders(), Mode { lasts_ms, ..Mode::with(CacheHead::STRICT) });
-        let places = self.exclusive_places(&lenders, blocks);
-        self.remove_from_earlier_homes(&lenders, blocks, &places);
+        let locations = self.exclusive_locations(&lenders, blocks);
+        self.remove_from_earlier_homes(&lenders, blocks, &locations);
         let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.put(blocks, true);
-        self.at_lenders(&lenders, at_homes(blocks, &places), mode, &step)
+        self.at_lenders(&lenders, at_homes(blocks, &locations), mode, &step)
     }
 
     /// Each lender's counts in the order of [`crate::CacheCounts::to_array`], or why it did not answer.
@@ -249,13 +249,14 @@ impl CacheClient {
     ) -> Vec<T> {
         let lenders = self.lenders();
         let is_strict = flags & CacheHead::STRICT != 0;
-        let mut places = if is_strict { self.exclusive_places(&lenders, blocks) } else { lenders.places(blocks) };
+        let mut locations =
+            if is_strict { self.exclusive_locations(&lenders, blocks) } else { lenders.locations(blocks) };
         if lenders.has_lapsed() {
-            places.iter_mut().flatten().for_each(|place| place.since = u64::MAX);
+            locations.iter_mut().flatten().for_each(|location| location.since = u64::MAX);
         }
-        let mut results = self.at_lenders(&lenders, at_homes(blocks, &places), Mode::with(flags), &step);
+        let mut results = self.at_lenders(&lenders, at_homes(blocks, &locations), Mode::with(flags), &step);
         for round in (0..EARLIER_HOMES_MAX).filter(|_| !is_strict) {
-            let missed = at_earlier_homes(blocks, &places, round).zip(&results);
+            let missed = at_earlier_homes(blocks, &locations, round).zip(&results);
             let missed: Vec<_> = missed.map(|(wanted, result)| wanted.filter(|_| *result == T::default())).collect();
             if missed.iter().all(Option::is_none) {
                 break;
@@ -266,36 +267,36 @@ impl CacheClient {
         results
     }
 
-    /// The place of each key that no client can use at another lender.
-    fn exclusive_places(&self, lenders: &Lenders, blocks: &[KeyedSpan<'_>]) -> Vec<Option<Place>> {
+    /// The location of each key that no client can use at another lender.
+    fn exclusive_locations(&self, lenders: &Lenders, blocks: &[KeyedSpan<'_>]) -> Vec<Option<Location>> {
         if lenders.has_lapsed() {
             return blocks.iter().map(|_| None).collect();
         }
-        let mut places = lenders.places(blocks);
-        let Some(leased_from) = lenders.oldest_leased_epoch() else { return places };
+        let mut locations = lenders.locations(blocks);
+        let Some(leased_from) = lenders.oldest_leased_epoch() else { return locations };
         let is_fenced = |home: Option<usize>| {
             home.map(|home| &lenders.homes[home]).is_some_and(|home| {
                 lenders.is_told(home) || self.call(lenders, home, Mode::default(), |call| call.counts()).is_some()
             })
         };
-        for (place, block) in places.iter_mut().zip(blocks) {
+        for (location, block) in locations.iter_mut().zip(blocks) {
             if !lenders.placement.recent_homes(block.key, leased_from).all(is_fenced) {
-                *place = None;
+                *location = None;
             }
         }
-        places
+        locations
     }
 
     fn remove_from_earlier_homes(
         &self,
         lenders: &Lenders,
         blocks: &[KeyedSpan<'_>],
-        places: &[Option<Place>],
+        locations: &[Option<Location>],
     ) -> Vec<Option<u64>> {
         let mut sizes = vec![None; blocks.len()];
         let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.sizes(CacheOperation::Drop, blocks);
         for round in 0..EARLIER_HOMES_MAX {
-            let removed = self.at_lenders(lenders, at_earlier_homes(blocks, places, round), Mode::default(), &step);
+            let removed = self.at_lenders(lenders, at_earlier_homes(blocks, locations, round), Mode::default(), &step);
             sizes.iter_mut().zip(removed).for_each(|(size, one)| *size = size.or(one));
         }
         sizes
@@ -390,7 +391,7 @@ impl CacheClient {
 }
 
 impl Lenders {
-    pub(super) fn places(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<Place>> {
+    pub(super) fn locations(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<Location>> {
         blocks.iter().map(|block| self.placement.place(block.key)).collect()
     }
 
@@ -431,20 +432,20 @@ fn is_outdated(error: &TransportError) -> bool {
 
 pub(super) fn at_homes<'a>(
     blocks: &[KeyedSpan<'a>],
-    places: &[Option<Place>],
+    locations: &[Option<Location>],
 ) -> impl Iterator<Item = Option<(usize, Wanted<'a>)>> {
-    blocks.iter().zip(places).map(|(&KeyedSpan { key, span }, place)| {
-        place.as_ref().map(|place| (place.home, Wanted { key, span, since: place.since }))
+    blocks.iter().zip(locations).map(|(&KeyedSpan { key, span }, location)| {
+        location.as_ref().map(|location| (location.home, Wanted { key, span, since: location.since }))
     })
 }
 
 /// With the highest `since`, because the key no longer belongs there.
 fn at_earlier_homes<'a>(
     blocks: &[KeyedSpan<'a>],
-    places: &[Option<Place>],
+    locations: &[Option<Location>],
     round: usize,
 ) -> impl Iterator<Item = Option<(usize, Wanted<'a>)>> {
-    blocks.iter().zip(places).map(move |(&KeyedSpan { key, span }, place)| {
-        Some((*place.as_ref()?.earlier_homes.get(round)?, Wanted { key, span, since: u64::MAX }))
+    blocks.iter().zip(locations).map(move |(&KeyedSpan { key, span }, location)| {
+        Some((*location.as_ref()?.earlier_homes.get(round)?, Wanted { key, span, since: u64::MAX }))
     })
 }

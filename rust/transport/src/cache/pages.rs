@@ -183,11 +183,11 @@ mod tests {
             let pages = Arc::new(Mutex::new(Pages::default()));
             pages.lock_unpoisoned().set_limit(32 * discarded_page_bytes());
             let mut blocks: [Option<Block>; 6] = Default::default();
-            for (size, place) in steps {
-                blocks[place] = None;
+            for (size, index) in steps {
+                blocks[index] = None;
                 let taken: usize = blocks.iter().flatten().map(|block| footprint(block.size)).sum();
-                blocks[place] = Block::new(&pages, size);
-                prop_assert_eq!(blocks[place].is_some(), taken + footprint(size) <= 32 * discarded_page_bytes());
+                blocks[index] = Block::new(&pages, size);
+                prop_assert_eq!(blocks[index].is_some(), taken + footprint(size) <= 32 * discarded_page_bytes());
                 let mut spans: Vec<_> = blocks.iter().flatten().flat_map(|block| block.spans.clone()).collect();
                 spans.sort_by_key(|span| span.base());
                 prop_assert!(spans.windows(2).all(|pair| pair[0].base().wrapping_add(pair[0].len()) <= pair[1].base()));

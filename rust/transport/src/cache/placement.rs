@@ -26,7 +26,7 @@ pub struct Placement {
 
 /// Where a key belongs. Lenders are indices into the current list.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     pub home: usize,
     /// The oldest known epoch from which it has belonged there without interruption.
     pub since: u64,
@@ -59,22 +59,22 @@ impl Placement {
     }
 
     /// `None` without lenders.
-    pub fn place(&self, key: &[u8]) -> Option<Place> {
+    pub fn place(&self, key: &[u8]) -> Option<Location> {
         let mut homes = self.homes(key);
         let (since, home) = homes.next()?;
-        let (mut place, mut has_moved) = (Place { home: home?, since, earlier_homes: SmallVec::new() }, false);
+        let (mut location, mut has_moved) = (Location { home: home?, since, earlier_homes: SmallVec::new() }, false);
         // Nothing can be written while there are no lenders, so such a list interrupts nothing.
         for (epoch, earlier) in homes.filter_map(|(epoch, earlier)| Some((epoch, earlier?))) {
-            has_moved |= earlier != place.home;
+            has_moved |= earlier != location.home;
             if !has_moved {
-                place.since = epoch;
+                location.since = epoch;
             }
-            let is_new = earlier != place.home && !place.earlier_homes.contains(&earlier);
-            if is_new && earlier < self.lender_count && place.earlier_homes.len() < EARLIER_HOMES_MAX {
-                place.earlier_homes.push(earlier);
+            let is_new = earlier != location.home && !location.earlier_homes.contains(&earlier);
+            if is_new && earlier < self.lender_count && location.earlier_homes.len() < EARLIER_HOMES_MAX {
+                location.earlier_homes.push(earlier);
             }
         }
-        Some(place)
+        Some(location)
     }
 
     /// The other nodes that a key has belonged to in a list that was still current at `from_epoch` or later. `None` stands
@@ -113,10 +113,10 @@ mod tests {
         let placement = Placement::new([("a", 1), ("b", 1)].into_iter(), 30, &earlier);
         let mut counts = [0; 2];
         for key in 0..1000_u32 {
-            let place = placement.place(&key.to_le_bytes()).expect("there are lenders");
+            let location = placement.place(&key.to_le_bytes()).expect("there are lenders");
             let expected: [(u64, &[usize]); 2] = [(10, &[]), (30, &[0])];
-            assert_eq!((place.since, &place.earlier_homes[..]), expected[place.home]);
-            counts[place.home] += 1;
+            assert_eq!((location.since, &location.earlier_homes[..]), expected[location.home]);
+            counts[location.home] += 1;
         }
         assert!(counts.iter().all(|count| *count > 400), "{counts:?}");
     }
@@ -141,7 +141,7 @@ mod tests {
         let alone = Placement::new([("a", 1)].into_iter(), 30, &earlier);
         for key in (0..100_u32).map(u32::to_le_bytes) {
             let since = [10, 30][both.place(&key).expect("there are lenders").home];
-            assert_eq!(alone.place(&key), Some(Place { home: 0, since, earlier_homes: SmallVec::new() }));
+            assert_eq!(alone.place(&key), Some(Location { home: 0, since, earlier_homes: SmallVec::new() }));
         }
     }
 }

@@ -38,7 +38,7 @@ impl CacheClient {
             Some(CLAIMED) => Claim::Taken,
             Some(size) => Claim::Stored(size),
         };
-        self.at_lenders(&lenders, at_homes(blocks, &lenders.places(blocks)), mode, &step)
+        self.at_lenders(&lenders, at_homes(blocks, &lenders.locations(blocks)), mode, &step)
             .into_iter()
             .map(claim)
             .collect()
@@ -49,7 +49,7 @@ impl CacheClient {
     pub fn put_fetched(&self, blocks: &[KeyedSpan<'_>], lasts_ms: u64, is_data: bool) {
         let (lenders, mode) = (self.lenders(), Mode { lasts_ms, ..Mode::with(CacheHead::KEEPS | counted(is_data)) });
         let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.put(blocks, lasts_ms > 0);
-        self.at_lenders(&lenders, at_homes(blocks, &lenders.places(blocks)), mode, &step);
+        self.at_lenders(&lenders, at_homes(blocks, &lenders.locations(blocks)), mode, &step);
     }
 }
 

@@ -88,8 +88,8 @@ impl DiskWatch {
     /// Notes that the disk did not take an extent. Nothing more goes there until a trial succeeds.
     pub fn note(&self, error: &io::Error) {
         let trouble = DiskTrouble::from(error);
-        let place = if trouble.kind == "failed" { &self.shared.failure } else { &self.shared.lack };
-        *place.lock_unpoisoned() = Some(trouble);
+        let slot = if trouble.kind == "failed" { &self.shared.failure } else { &self.shared.lack };
+        *slot.lock_unpoisoned() = Some(trouble);
     }
 
     /// Whether this much could spill now.

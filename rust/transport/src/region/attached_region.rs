@@ -151,12 +151,12 @@ impl PageSource for RegionSource {
 
     fn home(&self, page: u64) -> Arc<str> {
         let placement = self.placements.current();
-        placement.router.locate(page).map_or_else(|_| "".into(), |place| placement.homes.name_of(place.extent))
+        placement.router.locate(page).map_or_else(|_| "".into(), |location| placement.homes.name_of(location.extent))
     }
 
     fn is_home(&self, page: u64, node: &str) -> bool {
         let placement = self.placements.current();
-        placement.router.all(page).any(|place| *placement.homes.name_of(place.extent) == *node)
+        placement.router.all(page).any(|location| *placement.homes.name_of(location.extent) == *node)
     }
 
     fn stop_waiting(&self) {

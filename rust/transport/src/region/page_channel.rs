@@ -139,12 +139,12 @@ impl Channel {
         if !Arc::ptr_eq(&pending.route.homes, &route.homes) {
             pending.failures = None;
         }
-        let place = match route.router.locate(read.page) {
-            Ok(place) => place,
+        let location = match route.router.locate(read.page) {
+            Ok(location) => location,
             Err(error) => return done.push((read.id, Err(error))),
         };
-        assert!(u64::from(read.count) <= place.pages, "a run lies in one stretch of one extent");
-        let id = self.link_for(route, route.homes.extents[place.extent].lender, read.is_optional);
+        assert!(u64::from(read.count) <= location.pages, "a run lies in one stretch of one extent");
+        let id = self.link_for(route, route.homes.extents[location.extent].lender, read.is_optional);
         let link = self.links.get_mut(&id).expect("it was found or made");
         if read.is_optional
             && link.silence(now) > OPTIONAL_TIMEOUTS * self.timeout
@@ -153,8 +153,8 @@ impl Channel {
             return done.push((read.id, Err(timed_out(link.name()))));
         }
         let PageRead { into, is_optional, .. } = read;
-        link.push(Part { id: read.id, extent: place.extent, offset: place.offset, into, is_optional }, now);
-        let (route, stage) = (Arc::clone(route), Stage::Sent { link: id, extent: place.extent });
+        link.push(Part { id: read.id, extent: location.extent, offset: location.offset, into, is_optional }, now);
+        let (route, stage) = (Arc::clone(route), Stage::Sent { link: id, extent: location.extent });
         self.last_link = id;
         if is_optional && !self.read_ahead.contains(&id) {
             self.read_ahead.push(id);

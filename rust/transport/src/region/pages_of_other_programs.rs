@@ -17,7 +17,7 @@ use crate::connections::tcp_connect::ConnectOptions;
 use crate::region::homes::{ExtentHome, Homes};
 use crate::region::page_channel::Channel;
 use crate::region::pinned_parts::PinnedParts;
-use crate::region::router::{Place, Router};
+use crate::region::router::{Location, Router};
 use crate::{Identity, Upgrade};
 
 /// Most nodes a directory can name. Clusters of the uccl API have sixteen; a lender costs only a name and an empty
@@ -44,13 +44,13 @@ struct DirectoryRouter {
 struct OneNode(u32);
 
 impl Router for OneNode {
-    fn locate(&self, page: u64) -> Result<Place, FetchError> {
-        Ok(Place { extent: self.0 as usize, offset: page * PAGE_BYTES, pages: RUN_PAGES_MAX.into() })
+    fn locate(&self, page: u64) -> Result<Location, FetchError> {
+        Ok(Location { extent: self.0 as usize, offset: page * PAGE_BYTES, pages: RUN_PAGES_MAX.into() })
     }
 }
 
 impl Router for DirectoryRouter {
-    fn locate(&self, page: u64) -> Result<Place, FetchError> {
+    fn locate(&self, page: u64) -> Result<Location, FetchError> {
         match self.directory.entry(page) {
             Owner::Remote(node) => OneNode(node).locate(page),
             Owner::Local | Owner::Unknown => Err(FetchError {

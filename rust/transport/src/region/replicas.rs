@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use weft_page_io::FetchError;
-use weft_paging::stripes_and_bands::{Layout, Place as BytePlace};
+use weft_paging::stripes_and_bands::{Layout, Location as ByteLocation};
 use weft_sys::lock::RwLockExt;
 use weft_wire::PAGE_BYTES;
 
 use crate::region::heat::ExtentHeat;
 use crate::region::homes::Homes;
-use crate::region::router::{Place, Router};
+use crate::region::router::{Location, Router};
 
 /// The lenders of one extent, each with its incarnation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,14 +78,14 @@ impl RegionRouter {
     }
 
     /// The extent of `page`, the offset in it, and how many pages are contiguous there.
-    fn place(&self, page: u64) -> Option<(usize, u64, u64)> {
-        let place = self.layout.place(page.checked_mul(PAGE_BYTES)?)?;
-        Some((place.extent as usize, place.offset, place.contiguous / PAGE_BYTES))
+    fn extent_range(&self, page: u64) -> Option<(usize, u64, u64)> {
+        let location = self.layout.locate(page.checked_mul(PAGE_BYTES)?)?;
+        Some((location.extent as usize, location.offset, location.contiguous / PAGE_BYTES))
     }
 
     /// Where the region's byte `offset` is in its extent.
-    pub fn locate_byte(&self, offset: u64) -> Option<BytePlace> {
-        self.layout.place(offset)
+    pub fn locate_byte(&self, offset: u64) -> Option<ByteLocation> {
+        self.layout.locate(offset)
     }
 
     pub fn extent_count(&self) -> usize {
@@ -118,7 +118,7 @@ impl RegionRouter {
 
     /// How many pages from `page` on are contiguous in one extent.
     pub fn contiguous(&self, page: u64) -> u64 {
-        self.place(page).map_or(1, |(_, _, pages)| pages)
+        self.extent_range(page).map_or(1, |(_, _, pages)| pages)
     }
 
     /// The homes of each extent that can be read.
@@ -132,18 +132,18 @@ impl RegionRouter {
     }
 
     /// Every home of `page`: replicas, then copies.
-    pub fn all(&self, page: u64) -> impl Iterator<Item = Place> + '_ {
-        self.place(page).into_iter().flat_map(|(extent, offset, pages)| {
-            self.homes[extent].iter().map(move |home| Place { extent: *home, offset, pages })
+    pub fn all(&self, page: u64) -> impl Iterator<Item = Location> + '_ {
+        self.extent_range(page).into_iter().flat_map(|(extent, offset, pages)| {
+            self.homes[extent].iter().map(move |home| Location { extent: *home, offset, pages })
         })
     }
 }
 
 impl Router for RegionRouter {
-    fn locate(&self, page: u64) -> Result<Place, FetchError> {
-        let found = self.place(page).and_then(|(extent, offset, pages)| {
+    fn locate(&self, page: u64) -> Result<Location, FetchError> {
+        let found = self.extent_range(page).and_then(|(extent, offset, pages)| {
             let turn = self.first[extent].load(Ordering::Relaxed) as usize % self.readable[extent].max(1);
-            Some(Place { extent: *self.homes[extent][..self.readable[extent]].get(turn)?, offset, pages })
+            Some(Location { extent: *self.homes[extent][..self.readable[extent]].get(turn)?, offset, pages })
         });
         found.ok_or_else(|| FetchError {
             node: String::new(),
@@ -154,13 +154,13 @@ impl Router for RegionRouter {
     }
 
     fn note_read(&self, page: u64, took: Option<Duration>) {
-        if let Some(heat) = self.place(page).and_then(|(extent, _, _)| self.heat.get(extent)) {
+        if let Some(heat) = self.extent_range(page).and_then(|(extent, _, _)| self.heat.get(extent)) {
             heat.note(took);
         }
     }
 
     fn replicas(&self, page: u64) -> usize {
-        self.place(page).map_or(1, |(extent, _, _)| self.readable[extent])
+        self.extent_range(page).map_or(1, |(extent, _, _)| self.readable[extent])
     }
 
     fn look_for_newer(&self) -> bool {
@@ -169,7 +169,7 @@ impl Router for RegionRouter {
     }
 
     fn avoid(&self, page: u64, home: usize) {
-        let Some((extent, _, _)) = self.place(page) else { return };
+        let Some((extent, _, _)) = self.extent_range(page) else { return };
         self.avoid_home(extent, home);
     }
 }

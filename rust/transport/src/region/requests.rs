@@ -123,8 +123,8 @@ pub(crate) struct Gatherer<'a> {
     operation: Operation,
     ways: usize,
     request_bytes: u64,
-    /// By extent and way: its place in `gathered`, if it has ranges.
-    places: Vec<Option<u32>>,
+    /// By extent and way: its index in `gathered`, if it has ranges.
+    indices: Vec<Option<u32>>,
     /// Each with the frame that is not full yet.
     gathered: Vec<(ExtentRequests, Frame)>,
 }
@@ -136,7 +136,7 @@ impl<'a> Gatherer<'a> {
             operation,
             ways,
             request_bytes,
-            places: vec![None; router.extent_count() * ways],
+            indices: vec![None; router.extent_count() * ways],
             gathered: Vec::new(),
         }
     }
@@ -145,18 +145,18 @@ impl<'a> Gatherer<'a> {
     pub fn add(&mut self, range: Range, memory: Option<Span>) -> Option<()> {
         let mut done = 0;
         while done < range.length {
-            let place = self.router.locate_byte(range.offset.checked_add(done)?)?;
-            let extent = place.extent as usize;
-            let way = if self.ways == 1 { 0 } else { (place.offset / STRIPE_BYTES) as usize % self.ways };
-            let index = *self.places[extent * self.ways + way].get_or_insert_with(|| {
+            let location = self.router.locate_byte(range.offset.checked_add(done)?)?;
+            let extent = location.extent as usize;
+            let way = if self.ways == 1 { 0 } else { (location.offset / STRIPE_BYTES) as usize % self.ways };
+            let index = *self.indices[extent * self.ways + way].get_or_insert_with(|| {
                 self.gathered.push((ExtentRequests { extent, way, requests: Vec::new() }, Frame::default()));
                 self.gathered.len() as u32 - 1
             });
             let (full, frame) = &mut self.gathered[index as usize];
-            let contiguous = place.contiguous.min(STRIPE_BYTES - place.offset % STRIPE_BYTES);
+            let contiguous = location.contiguous.min(STRIPE_BYTES - location.offset % STRIPE_BYTES);
             let length = (range.length - done).min(contiguous).min(self.request_bytes - frame.length);
             let part = memory.map(|memory| memory.part(done as usize, length as usize).expect("as long as the range"));
-            frame.append(Range { offset: place.offset, length }, part);
+            frame.append(Range { offset: location.offset, length }, part);
             if frame.is_full(self.request_bytes) {
                 full.requests.push(Arc::new(Request::Transfer(self.operation.clone(), std::mem::take(frame))));
             }

@@ -7,7 +7,7 @@ use weft_page_io::FetchError;
 /// Where pages are stored: an extent, by its index in [`crate::region::homes::Homes::extents`], and the
 /// offset in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     /// The extent.
     pub extent: usize,
     /// Byte offset of the first page in it.
@@ -18,11 +18,11 @@ pub struct Place {
 
 /// Tells where a page is stored.
 pub trait Router: Send + Sync {
-    /// The place of `page`.
+    /// The location of `page`.
     ///
     /// # Errors
     /// No lender is known to hold it.
-    fn locate(&self, page: u64) -> Result<Place, FetchError>;
+    fn locate(&self, page: u64) -> Result<Location, FetchError>;
 
     /// How many lenders can be asked for the page.
     fn replicas(&self, _page: u64) -> usize {
@@ -39,6 +39,6 @@ pub trait Router: Send + Sync {
         false
     }
 
-    /// Makes `locate` return another place than `extent` from now on, if the page has another.
+    /// Makes `locate` return another location than `extent` from now on, if the page has another.
     fn avoid(&self, _page: u64, _extent: usize) {}
 }

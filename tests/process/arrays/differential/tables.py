@@ -12,7 +12,7 @@ import polars as pl
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from tests.process.arrays.places import Folder
+from tests.process.arrays.locations import Folder
 
 _CATEGORY = pa.dictionary(pa.int32(), pa.string())
 _COLUMNS: dict[str, tuple[Any, Callable[[Random], object]]] = {
@@ -136,28 +136,30 @@ class DuckDb:
         return pa.table(duckdb.from_arrow(table))
 
 
-def compare_parquet(library: Library, random: Random, place: Folder) -> None:
+def compare_parquet(library: Library, random: Random, location: Folder) -> None:
     table = _random_table(random)
     keys = ["key", "second"][: random.choice([0, 0, 1, 1, 2]) if len(table) > 1 else 0]
     for key in keys:
         table = table.append_column(key, [random.choices(random.choice(library.keys), k=len(table))])
-    library.write(random, table, path := place.root / "table.parquet", keys)
+    library.write(random, table, path := location.root / "table.parquet", keys)
     expected = _values(library.read(path))
     assert len(expected["id"]) == len(table)
     if path.is_dir():
         _disguise(random, path)
-    found = place.load(path)
+    found = location.load(path)
     found.validate(full=True)
     assert _values(library.convert(found)) == expected
     assert found["id"].equals(pq.read_table(path, columns=["id"], partitioning=None)["id"]), "the order is pyarrow's"
-    saved = place.save(random.choice(["out.parquet", "layers[64,32]/out.parquet"])).rename(place.root / "read.parquet")
+    saved = location.save(random.choice(["out.parquet", "layers[64,32]/out.parquet"])).rename(
+        location.root / "read.parquet"
+    )
     assert _values(library.read(saved)) == expected
     assert _values(pq.read_table(saved)) == _values(found)
-    _compare_saved_ipc(random, place, found)
+    _compare_saved_ipc(random, location, found)
 
 
-def compare_ipc(random: Random, place: Folder) -> None:
-    table, path = _random_table(random), place.root / "table"
+def compare_ipc(random: Random, location: Folder) -> None:
+    table, path = _random_table(random), location.root / "table"
     write, read = random.choice(
         [
             (table.to_pandas().to_feather, pa.ipc.open_file),
@@ -166,16 +168,16 @@ def compare_ipc(random: Random, place: Folder) -> None:
         ]
     )
     write(path, compression=random.choice(["uncompressed", "lz4", "zstd"]))
-    found, expected = place.load(path), read(path.read_bytes()).read_all()
+    found, expected = location.load(path), read(path.read_bytes()).read_all()
     assert found.schema.equals(expected.schema, check_metadata=True)
     assert found.to_pydict() == expected.to_pydict()
-    assert _values(pq.read_table(place.save("out.parquet"))) == _values(expected)
-    _compare_saved_ipc(random, place, found)
+    assert _values(pq.read_table(location.save("out.parquet"))) == _values(expected)
+    _compare_saved_ipc(random, location, found)
 
 
-def _compare_saved_ipc(random: Random, place: Folder, table: Any) -> None:
+def _compare_saved_ipc(random: Random, location: Folder, table: Any) -> None:
     name, read = random.choice([("out.arrow", pa.ipc.open_file), ("out.arrows", pa.ipc.open_stream)])
-    assert _values(read(place.save(name).read_bytes()).read_all()) == _values(table)
+    assert _values(read(location.save(name).read_bytes()).read_all()) == _values(table)
 
 
 def _random_table(random: Random) -> Any:

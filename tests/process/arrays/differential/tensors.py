@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 import safetensors.numpy
 
-from tests.process.arrays.places import Folder
+from tests.process.arrays.locations import Folder
 from tests.process.arrays.test_loading import assert_same
 from weft.errors import BadArgument
 
@@ -19,38 +19,40 @@ _DTYPES = ["u1", "i1", "i2", "u4", "i8", "f2", "f4", "f8", "c8"]
 _NAMES = ["weight", "a.b.0", "größe", "with space", "a/b", 'quote"', "format"]
 
 
-def compare_numpy(random: Random, place: Folder) -> None:
+def compare_numpy(random: Random, location: Folder) -> None:
     arrays = _random_arrays(random, [*_DTYPES, ">i4", "S3", "M8[ms]", "i2,>f8"])
     arrays = {name: array.T if random.random() < 0.5 else array for name, array in arrays.items()}
     if random.random() < 0.5:
-        np.save(path := place.root / "in.npy", next(iter(arrays.values())))
-        assert_same(place.load(path), np.load(path))
-        assert_same(np.load(place.save("runs[1]/out.npy")), np.load(path))
+        np.save(path := location.root / "in.npy", next(iter(arrays.values())))
+        assert_same(location.load(path), np.load(path))
+        assert_same(np.load(location.save("runs[1]/out.npy")), np.load(path))
         return
-    random.choice([np.savez, np.savez_compressed])(path := place.root / "in.npz", **arrays)
-    found = place.load(path)
-    for file in (path, place.save("out.npz")):
+    random.choice([np.savez, np.savez_compressed])(path := location.root / "in.npz", **arrays)
+    found = location.load(path)
+    for file in (path, location.save("out.npz")):
         with np.load(file) as expected:
             assert_same(found, dict(expected))
 
 
-def compare_safetensors(random: Random, place: Folder) -> None:
+def compare_safetensors(random: Random, location: Folder) -> None:
     metadata = random.choice([None, {"format": "np"}, {"é": "", "step": "7"}])
     content = safetensors.numpy.save(_random_arrays(random, _DTYPES), metadata)
-    (path := place.root / "in.safetensors").write_bytes(_edited(random, content) if random.random() < 0.8 else content)
+    (path := location.root / "in.safetensors").write_bytes(
+        _edited(random, content) if random.random() < 0.8 else content
+    )
     try:
         tensors, metadata = _read_safetensors(path)
     except safetensors.SafetensorError:
         with pytest.raises(BadArgument):
-            place.load(path)
+            location.load(path)
         return
-    found = place.load(path)
-    for expected, notes in ((tensors, metadata), _read_safetensors(place.save("out.safetensors"))):
+    found = location.load(path)
+    for expected, notes in ((tensors, metadata), _read_safetensors(location.save("out.safetensors"))):
         assert_same(found, expected)
         assert found.metadata == notes
 
 
-def compare_transformers(random: Random, place: Folder) -> None:
+def compare_transformers(random: Random, location: Folder) -> None:
     """Several versions of a model are saved to one folder, which leaves old files, and a download may lack one."""
     import torch
     from transformers import GPT2Config, GPT2LMHeadModel
@@ -58,7 +60,7 @@ def compare_transformers(random: Random, place: Folder) -> None:
     torch.manual_seed(random.getrandbits(32))
     sizes = {"vocab_size": 64, "n_positions": 8, "n_embd": 8, "n_layer": 1, "n_head": 1}
     config = GPT2Config(**sizes, bos_token_id=0, eos_token_id=0, tie_word_embeddings=random.random() < 0.5)
-    folder, dtype = place.root / "model", random.choice([torch.float32, torch.float16, torch.bfloat16])
+    folder, dtype = location.root / "model", random.choice([torch.float32, torch.float16, torch.bfloat16])
     variants = random.choices([None, None, "fp16"], k=random.randint(1, 2))
     for variant in variants if None in variants else ["fp16"]:
         model = GPT2LMHeadModel(config).to(dtype)
@@ -71,12 +73,12 @@ def compare_transformers(random: Random, place: Folder) -> None:
         expected = GPT2LMHeadModel.from_pretrained(folder, variant=None if None in variants else "fp16")
     except OSError:
         with pytest.raises((BadArgument, FileNotFoundError)):
-            place.load(folder, "torch")
+            location.load(folder, "torch")
         return
     # Transformers restores ties from the configuration, and `named_parameters` omits them.
-    found = place.load(folder, "torch", as_is=len(variants) > 1)
+    found = location.load(folder, "torch", as_is=len(variants) > 1)
     torch.testing.assert_close(found, dict(expected.named_parameters()), rtol=0, atol=0)
-    expected.config.save_pretrained(saved := place.save("out/model.safetensors").parent)
+    expected.config.save_pretrained(saved := location.save("out/model.safetensors").parent)
     again = GPT2LMHeadModel.from_pretrained(saved)
     torch.testing.assert_close(again.state_dict(), expected.state_dict(), rtol=0, atol=0)
 

@@ -77,8 +77,8 @@ class Archive(Published):
 
     def _set_up(self) -> None:
         self._path, self._times = self._folder / f"set.{self._rng.choice(['zip', 'tar'])}", itertools.count(10**9)
-        place = f"{self.server.url}/plain/{self._folder.name}" if self.server else f"file://{self._folder}"
-        self.url = f"{self._path.suffix[1:]}://root::{place}/{self._path.name}"
+        url = f"{self.server.url}/plain/{self._folder.name}" if self.server else f"file://{self._folder}"
+        self.url = f"{self._path.suffix[1:]}://root::{url}/{self._path.name}"
         self.failures = FAILURES if self.server else ()
 
     def publish(self) -> None:

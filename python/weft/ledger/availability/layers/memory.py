@@ -100,8 +100,8 @@ class MemoryLayer:
         end = begin + min(count_max, LAYER_SCAN_BLOBS_MAX)
         stretch = self._blobs[begin:end]
         kept = [
-            Kept(commitment, begin + place, blob)
-            for place, (commitment, blob) in enumerate(stretch, start=1)
+            Kept(commitment, begin + index, blob)
+            for index, (commitment, blob) in enumerate(stretch, start=1)
             if commit_to(blob) == commitment
         ]
         whole = {one.commitment for one in kept}

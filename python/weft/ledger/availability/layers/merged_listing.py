@@ -18,7 +18,7 @@ from weft.model.signing_keys import PublicKey
 _SIGN_DIGITS: Final = 16
 _SIGN: Final = re.compile(r"[0-9a-f]{16}")
 
-Places = Mapping[str, int]
+Positions = Mapping[str, int]
 
 
 class Stretch(NamedTuple):
@@ -41,7 +41,7 @@ class Merged(NamedTuple):
     """A part of the merged order, and how far each validator was read."""
 
     lines: Sequence[MergedLine]
-    places: Places
+    positions: Positions
     is_end: bool
 
 
@@ -50,51 +50,51 @@ def sign_of(key: PublicKey) -> str:
     return key.hex()[:_SIGN_DIGITS]
 
 
-def parse_places(cursor: Cursor, layer: str) -> dict[str, int]:
+def parse_positions(cursor: Cursor, layer: str) -> dict[str, int]:
     """How far each validator was read, from a cursor. Raises `LayerRefused`."""
-    places: dict[str, int] = {}
+    positions: dict[str, int] = {}
     for part in filter(None, cursor.split(",")):
         sign, equals, height = part.partition("=")
         if not equals or _SIGN.fullmatch(sign) is None:
             raise LayerRefused(f"{cursor!r} is not a cursor of the {layer} layer; start with an empty one", layer=layer)
-        places[sign] = whole_number(height, cursor, layer)
-    return places
+        positions[sign] = whole_number(height, cursor, layer)
+    return positions
 
 
-def format_places(places: Places) -> str:
+def format_positions(positions: Positions) -> str:
     """The cursor for these positions."""
-    return ",".join(f"{sign}={height}" for sign, height in sorted(places.items()))
+    return ",".join(f"{sign}={height}" for sign, height in sorted(positions.items()))
 
 
-def merge(stretches: Sequence[Stretch], places: Places, count_max: int) -> Merged:
+def merge(stretches: Sequence[Stretch], positions: Positions, count_max: int) -> Merged:
     """Merge several pages in the order of heights, each blob once.
 
     The result ends where a validator's page ends although it has more blobs, because its next blob might come before
     those of the others.
     """
-    reached = dict(places)
+    reached = dict(positions)
     heap: list[tuple[int, str, int, int]] = []
-    for place, stretch in enumerate(stretches):
+    for number, stretch in enumerate(stretches):
         if stretch.page.blobs:
             first = stretch.page.blobs[0]
-            heap.append((first.height, first.commitment, place, 0))
+            heap.append((first.height, first.commitment, number, 0))
     heapq.heapify(heap)
     order: dict[str, tuple[int, list[int]]] = {}
     known_to: tuple[int, str] | None = None
     cut = False
     while heap:
-        height, commitment, place, index = heap[0]
+        height, commitment, number, index = heap[0]
         is_full = commitment not in order and len(order) >= count_max
         if is_full or (known_to is not None and (height, commitment) > known_to):
             cut = True
             break
         heapq.heappop(heap)
-        stretch = stretches[place]
+        stretch = stretches[number]
         order.setdefault(commitment, (height, []))[1].append(stretch.source)
         reached[stretch.sign] = height
         if index + 1 < len(stretch.page.blobs):
             following = stretch.page.blobs[index + 1]
-            heapq.heappush(heap, (following.height, following.commitment, place, index + 1))
+            heapq.heappush(heap, (following.height, following.commitment, number, index + 1))
         elif not stretch.page.is_end:
             cut, known_to = True, min(known_to or (height, commitment), (height, commitment))
     # An empty page that is not the end would loop for ever; a valid server never sends one.

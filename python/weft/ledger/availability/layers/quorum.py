@@ -38,7 +38,7 @@ from weft.ledger.availability.layer import (
     commit_to,
 )
 from weft.ledger.availability.layers.concurrent_fetches import Listed, end_all, fetch_listed
-from weft.ledger.availability.layers.merged_listing import format_places, merge, parse_places
+from weft.ledger.availability.layers.merged_listing import format_positions, merge, parse_positions
 from weft.ledger.availability.layers.validator import Validator, ValidatorVote
 from weft.ledger.availability.layers.validator_copies import CopyCheck
 from weft.ledger.availability.layers.validator_reads import QuorumReader
@@ -152,9 +152,9 @@ class QuorumLayer:
 
     async def scan(self, after: Cursor, count_max: int) -> Scan:
         """Return the validators' blobs, merged in the order of heights. A blob may appear twice; none is left out."""
-        places = parse_places(after, self.name)
-        stretches = await self._reader.lists(places, min(count_max, LAYER_SCAN_BLOBS_MAX))
-        merged = merge(stretches, places, count_max)
+        positions = parse_positions(after, self.name)
+        stretches = await self._reader.lists(positions, min(count_max, LAYER_SCAN_BLOBS_MAX))
+        merged = merge(stretches, positions, count_max)
         # Preferably from a validator that lists the blob.
         kept, damaged = await fetch_listed(
             [
@@ -162,7 +162,9 @@ class QuorumLayer:
                 for line in merged.lines
             ]
         )
-        return Scan(kept, Cursor(format_places(merged.places)) if merged.places else after, merged.is_end, damaged)
+        return Scan(
+            kept, Cursor(format_positions(merged.positions)) if merged.positions else after, merged.is_end, damaged
+        )
 
     async def probe(self) -> LayerHealth:
         """Check whether enough validators answer for a put, counted like votes: by key and by name."""

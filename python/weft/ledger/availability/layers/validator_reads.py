@@ -10,7 +10,7 @@ from typing import Any
 
 from weft.ledger.availability.layer import LAYER_SLOW_MS, Commitment
 from weft.ledger.availability.layers.concurrent_fetches import end_all
-from weft.ledger.availability.layers.merged_listing import Places, Stretch, sign_of
+from weft.ledger.availability.layers.merged_listing import Positions, Stretch, sign_of
 from weft.ledger.availability.layers.validator import Validator
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
 
@@ -33,21 +33,21 @@ class QuorumReader:
 
         return await self._ask_enough(ask, wait_for_others_ms=0)
 
-    async def lists(self, places: Places, count_max: int) -> list[Stretch]:
+    async def lists(self, positions: Positions, count_max: int) -> list[Stretch]:
         """List from every validator that answers soon, and from as many as must answer."""
 
         async def ask(validator: Validator) -> tuple[Any, Stretch]:
             key = await validator.key(self._timeout_ms)
             sign = sign_of(key)
-            page = await validator.list(places.get(sign, 0), count_max, self._timeout_ms)
+            page = await validator.list(positions.get(sign, 0), count_max, self._timeout_ms)
             return key, Stretch(self._validators.index(validator), sign, page)
 
         return await self._ask_enough(ask, wait_for_others_ms=LAYER_SLOW_MS)
 
     async def get(self, commitment: Commitment, first: Sequence[int] = ()) -> bytes:
         """Return a blob from any validator that has it undamaged. If one is slow, the next is asked as well."""
-        rest = [place for place in range(len(self._validators)) if place not in first]
-        waiting = [self._validators[place] for place in (*first, *rest)]
+        rest = [index for index in range(len(self._validators)) if index not in first]
+        waiting = [self._validators[index] for index in (*first, *rest)]
         waiting.reverse()
         asked: set[asyncio.Task[bytes]] = set()
         missing_count = 0

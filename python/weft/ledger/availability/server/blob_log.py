@@ -282,12 +282,12 @@ class BlobLog:
         at = begin
         while at < end:
             window = _read(self._file, at, _SEARCH_BYTES + len(_MAGIC) - 1)
-            place = window.find(_MAGIC)
-            while place >= 0:
-                if at + place not in seen and (run := self._run_from(at + place, end, height)) is not None:
+            position = window.find(_MAGIC)
+            while position >= 0:
+                if at + position not in seen and (run := self._run_from(at + position, end, height)) is not None:
                     runs.append(run)
                     seen.update(entry.offset - HEAD_BYTES for entry in run.entries)
-                place = window.find(_MAGIC, place + 1)
+                position = window.find(_MAGIC, position + 1)
             at += _SEARCH_BYTES
         return runs
 

@@ -139,13 +139,13 @@ pub fn serve_this_thread() {
 
 #[cold]
 fn choose_arena() -> bool {
-    let place = &ARENAS[NEXT.fetch_add(1, Ordering::Relaxed) % ARENAS_MAX];
-    if place.load(Ordering::Acquire) == 0 {
+    let slot = &ARENAS[NEXT.fetch_add(1, Ordering::Relaxed) % ARENAS_MAX];
+    if slot.load(Ordering::Acquire) == 0 {
         let Some(made) = make_arena() else { return false };
         // Two threads may make one each; the second is not used.
-        let _ = place.compare_exchange(0, made, Ordering::AcqRel, Ordering::Relaxed);
+        let _ = slot.compare_exchange(0, made, Ordering::AcqRel, Ordering::Relaxed);
     }
-    control(c"thread.arena", &place.load(Ordering::Acquire))
+    control(c"thread.arena", &slot.load(Ordering::Acquire))
 }
 
 fn make_arena() -> Option<u32> {

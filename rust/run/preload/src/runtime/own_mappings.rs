@@ -36,15 +36,15 @@ impl Zone {
 
     /// Maps zeros after all earlier mappings of the zone.
     pub fn map(self, len: usize, align: usize, protection: c_int) -> Option<*mut u8> {
-        self.place(len, align, protection, true)
+        self.allocate(len, align, protection, true)
     }
 
     /// The same, directly after them, so that no memory of the program comes between.
     pub fn extend(self, len: usize) -> Option<*mut u8> {
-        self.place(len, PAGE_BYTES, PROT_READ | PROT_WRITE, false)
+        self.allocate(len, PAGE_BYTES, PROT_READ | PROT_WRITE, false)
     }
 
-    fn place(self, len: usize, align: usize, protection: c_int, may_skip: bool) -> Option<*mut u8> {
+    fn allocate(self, len: usize, align: usize, protection: c_int, may_skip: bool) -> Option<*mut u8> {
         let (used, zone, mut skipped) = (&USED_BYTES[self as usize], self.addresses(), 0);
         loop {
             let before = used.load(Ordering::Relaxed);

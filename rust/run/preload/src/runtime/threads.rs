@@ -75,10 +75,10 @@ impl Stack {
         Ok(Self { base: base as usize, len })
     }
 
-    /// The stack whose address is in `place`, or a new one if that is 0. It takes no lock, so the program may fork meanwhile.
-    pub fn kept_in(place: &AtomicUsize, thread_local_bytes: usize) -> io::Result<Self> {
-        match place.load(Ordering::Relaxed) {
-            0 => Self::new(thread_local_bytes).inspect(|stack| place.store(stack.base, Ordering::Relaxed)),
+    /// The stack whose address is in `slot`, or a new one if that is 0. It takes no lock, so the program may fork meanwhile.
+    pub fn kept_in(slot: &AtomicUsize, thread_local_bytes: usize) -> io::Result<Self> {
+        match slot.load(Ordering::Relaxed) {
+            0 => Self::new(thread_local_bytes).inspect(|stack| slot.store(stack.base, Ordering::Relaxed)),
             base => Ok(Self { base, len: STACK_BYTES + thread_local_bytes }),
         }
     }

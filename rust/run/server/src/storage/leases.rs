@@ -13,7 +13,7 @@ use weft_sys::outage;
 use weft_transport::{Compression, ConnectOptions, Identity, RegionSink, RegionSource, RegionSpec, Tls, read_layout};
 
 use super::Storage;
-use crate::supervisor::{Heard, PlaceInfo, RegionInfo, Said, Supervisor};
+use crate::supervisor::{Heard, RegionInfo, Said, Supervisor, TemporaryRegionInfo};
 
 pub struct Lease {
     source: Arc<RegionSource>,
@@ -36,7 +36,7 @@ impl Storage {
     /// Requests another region before the free sectors run out.
     pub fn grow(&mut self, supervisor: &mut Supervisor) {
         if let Some(size_bytes) = self.regions.request() {
-            supervisor.say(&Said::Place { size_bytes });
+            supervisor.say(&Said::Region { size_bytes });
         }
     }
 
@@ -44,20 +44,20 @@ impl Storage {
     pub fn shrink(&mut self, supervisor: &mut Supervisor) {
         while let Some(number) = self.regions.remove_surplus() {
             self.leases.remove(&number);
-            supervisor.say(&Said::ReleasePlace { number });
+            supervisor.say(&Said::ReleaseRegion { number });
         }
     }
 
     /// Applies a message about regions. One may cross the release of its region.
     pub fn heed(&mut self, heard: Heard) -> io::Result<()> {
         match heard {
-            Heard::Place(info) => {
+            Heard::Region(info) => {
                 let size_bytes = info.size_bytes;
                 let lease = Lease::open(*info, self.policy.is_link_fast())?;
                 let number = self.regions.add(size_bytes, lease.region(self.shards));
                 self.leases.insert(number, lease);
             }
-            Heard::NoPlace { reason } => self.regions.refuse(reason),
+            Heard::NoRegion { reason } => self.regions.refuse(reason),
             Heard::Outage {} => outage::note(),
             Heard::Grant { number, grant } => {
                 if let Some(region) = self.leases.get_mut(&number) {
@@ -84,7 +84,7 @@ impl Storage {
     /// Reports how each region fares. Python replaces a failing lender only when it hears of it.
     pub fn report(&self, supervisor: &mut Supervisor) {
         for (&number, region) in &self.leases {
-            supervisor.say(&Said::PlaceState {
+            supervisor.say(&Said::RegionState {
                 number,
                 layouts: region.layouts,
                 is_settled: region.source.is_settled(),
@@ -97,7 +97,7 @@ impl Storage {
 
 impl Lease {
     /// On a fast link, it gets no wire compression, which takes a busy CPU for a slow link.
-    fn open(info: PlaceInfo, is_link_fast: bool) -> io::Result<Self> {
+    fn open(info: TemporaryRegionInfo, is_link_fast: bool) -> io::Result<Self> {
         let tls = info.tls.as_ref().map(|tls| {
             Tls::from_pem(tls.authority.as_bytes(), tls.certificate.as_bytes(), tls.key.as_bytes()).map(Arc::new)
         });

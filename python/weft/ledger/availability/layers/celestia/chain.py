@@ -8,7 +8,7 @@ skipping it.
 from collections.abc import AsyncIterator, Collection, Sequence
 from typing import Final, NamedTuple
 
-from weft.ledger.availability.archive import Archive, Place
+from weft.ledger.availability.archive import Archive, Location
 from weft.ledger.availability.layer import Commitment, commit_to
 from weft.ledger.availability.layers.celestia.deadline import Deadline
 from weft.ledger.availability.layers.celestia.node import CelestiaNode, ChainBlob
@@ -20,14 +20,14 @@ CELESTIA_HEIGHTS_AT_ONCE: Final = 16
 """Heights read in one request. A week has several thousand blocks."""
 
 LAYER: Final = "celestia"
-_PLACES_MAX: Final = 1 << 20
+_LOCATIONS_MAX: Final = 1 << 20
 """More than sixteen blocks can contain; used as the limit of a query."""
 
 
 class Found(NamedTuple):
     """One of this cluster's blobs, with its position."""
 
-    place: Place
+    location: Location
     blob: bytes
 
 
@@ -78,7 +78,7 @@ class Chain:
             count = min(CELESTIA_HEIGHTS_AT_ONCE, last - first + 1)
             heights = range(first, first + count)
             listed = await self._read(heights, deadline)
-            known = await self._archive.places(first, 0, first + count, _PLACES_MAX)
+            known = await self._archive.locations(first, 0, first + count, _LOCATIONS_MAX)
             read = [
                 await self._complete(
                     self._sort(height, blobs), [one for one in known if one.height == height], completes=completes
@@ -86,9 +86,9 @@ class Chain:
                 for height, blobs in zip(heights, listed, strict=True)
             ]
             ours = [found for height in read for found in height.found]
-            await self._archive.keep([(found.place.commitment, found.blob) for found in ours])
+            await self._archive.keep([(found.location.commitment, found.blob) for found in ours])
             if ours:
-                await self._archive.note([found.place for found in ours])
+                await self._archive.note([found.location for found in ours])
             await self._archive.cover(first, first + count - 1)
             for height in read:
                 yield height
@@ -103,25 +103,25 @@ class Chain:
         first, last = max(first, await self.tail(deadline)), await self.head(deadline)
         async for height in self.walk(first, last, deadline):
             for found in height.found:
-                if found.place.mark in marks:
-                    heights.setdefault(found.place.mark, height.height)
+                if found.location.mark in marks:
+                    heights.setdefault(found.location.mark, height.height)
             if len(heights) == len(marks):
                 break
         return heights
 
-    async def get(self, place: Place, deadline: Deadline) -> bytes:
+    async def get(self, location: Location, deadline: Deadline) -> bytes:
         """The blob at a position. Raises `BlobMissing`, `BlobPruned`, `LayerFailed`."""
         try:
-            sealed = await self._node.get(place.height, place.mark, deadline.check())
+            sealed = await self._node.get(location.height, location.mark, deadline.check())
         except CallFailed as error:
-            raise failure(error, place) from error
+            raise failure(error, location) from error
         try:
             return self._publisher.inner(sealed)
         except BlobForeign as error:
             raise BlobMissing(
-                f"the blob at height {place.height} for {place.commitment} is not from this cluster",
+                f"the blob at height {location.height} for {location.commitment} is not from this cluster",
                 layer=LAYER,
-                commitment=place.commitment,
+                commitment=location.commitment,
             ) from error
 
     async def _read(self, heights: Sequence[int], deadline: Deadline) -> list[list[ChainBlob]]:
@@ -142,21 +142,21 @@ class Chain:
                     raise LayerFailed(f"{error}, while it was being read; try again", layer=LAYER) from error
                 raise failure(error) from error
 
-    async def _complete(self, height: Height, known: Sequence[Place], *, completes: bool) -> Height:
+    async def _complete(self, height: Height, known: Sequence[Location], *, completes: bool) -> Height:
         """Add blobs that were seen here earlier and that the node no longer returns, from the archive."""
-        marks = {found.place.mark for found in height.found}
+        marks = {found.location.mark for found in height.found}
         found, damaged = list(height.found), list(height.damaged)
-        for place in known:
-            if place.mark in marks:
+        for location in known:
+            if location.mark in marks:
                 continue
             if not completes:
-                damaged.append(place.commitment)
+                damaged.append(location.commitment)
                 continue
             try:
-                found.append(Found(place, await self._archive.read(place.commitment)))
+                found.append(Found(location, await self._archive.read(location.commitment)))
             except BlobMissing, BlobDamaged:
-                damaged.append(place.commitment)
-        found.sort(key=lambda one: one.place.ordinal)
+                damaged.append(location.commitment)
+        found.sort(key=lambda one: one.location.ordinal)
         return height._replace(found=found, damaged=damaged)
 
     def _sort(self, height: int, blobs: Sequence[ChainBlob]) -> Height:
@@ -171,18 +171,18 @@ class Chain:
             except BlobForeign as error:
                 keys += [str(key)] if (key := error.facts.get("publisher")) else []
                 continue
-            found.append(Found(Place(height, one.ordinal, commit_to(blob), one.mark), blob))
+            found.append(Found(Location(height, one.ordinal, commit_to(blob), one.mark), blob))
         return Height(height, found, (), len(blobs) - len(found), keys)
 
 
-def failure(error: CallFailed, place: Place | None = None) -> LayerFailed:
+def failure(error: CallFailed, location: Location | None = None) -> LayerFailed:
     """The layer's error for a failed read."""
-    commitment: Commitment | None = place.commitment if place is not None else None
+    commitment: Commitment | None = location.commitment if location is not None else None
     match error.meaning:
         case Meaning.REFUSED:
             return LayerRefused(str(error), layer=LAYER)
         case Meaning.PRUNED:
-            height = place.height if place is not None else None
+            height = location.height if location is not None else None
             return BlobPruned(f"{error}; the archive may have it", layer=LAYER, height=height, commitment=commitment)
         case Meaning.NOT_FOUND:
             return BlobMissing(str(error), layer=LAYER, commitment=commitment)

@@ -15,7 +15,7 @@ import contextlib
 import logging
 from typing import Final
 
-from weft.ledger.availability.archive import Archive, Place
+from weft.ledger.availability.archive import Archive, Location
 from weft.ledger.availability.blob_parts import CELESTIA_BLOB_BYTES_MIN
 from weft.ledger.availability.layer import (
     LAYER_PROBE_MS_MAX,
@@ -106,10 +106,10 @@ class CelestiaLayer:
         check_size(blob, self.name, self.blob_bytes_max)
         deadline = self._deadline()
         commitment = commit_to(blob)
-        place = await self._lasting_place(commitment, deadline)
-        if place is not None:
+        location = await self._lasting_location(commitment, deadline)
+        if location is not None:
             self._failed.arrived(blob)
-            return Receipt(commitment, place.height)
+            return Receipt(commitment, location.height)
         sealed = self._publisher.outer(blob)
         try:
             await self._archive.keep([(commitment, blob)])
@@ -133,8 +133,8 @@ class CelestiaLayer:
 
     async def cursor_before(self, commitment: Commitment) -> Cursor:
         """The beginning of the block in which the archive has first seen a blob."""
-        place = await self._archive.place_of(commitment)
-        return START if place is None else _format(place.height, 0)
+        location = await self._archive.location_of(commitment)
+        return START if location is None else _format(location.height, 0)
 
     def without_archive(self) -> Layer:
         """The blobs that the node has now, without the archive."""
@@ -142,40 +142,40 @@ class CelestiaLayer:
 
     async def get(self, commitment: Commitment) -> bytes:
         """Return a blob, verified, from the chain or the archive."""
-        place = await self._find(commitment)
+        location = await self._find(commitment)
         try:
-            return await self.get_from_chain(commitment, place)
+            return await self.get_from_chain(commitment, location)
         except (BlobMissing, BlobDamaged) as gone:
             try:
                 return await self._archive.read(commitment)
             except BlobMissing as error:
                 raise gone from error
 
-    async def get_from_chain(self, commitment: Commitment, place: Place | None = None) -> bytes:
+    async def get_from_chain(self, commitment: Commitment, location: Location | None = None) -> bytes:
         """Return a blob, verified, from the chain. Raises `BlobMissing`, `BlobPruned`, `BlobDamaged`."""
-        place = place or await self._find(commitment)
+        location = location or await self._find(commitment)
         try:
-            blob = await self._chain.get(place, self._deadline())
+            blob = await self._chain.get(location, self._deadline())
         except BlobPruned:
             # It may have been put again since.
-            last = await self._archive.place_of(commitment, is_last=True)
-            if last in (None, place):
+            last = await self._archive.location_of(commitment, is_last=True)
+            if last in (None, location):
                 raise
             blob = await self._chain.get(last, self._deadline())
         if commit_to(blob) != commitment:
             raise BlobDamaged(
-                f"the blob at height {place.height} is not {commitment}", layer=self.name, commitment=commitment
+                f"the blob at height {location.height} is not {commitment}", layer=self.name, commitment=commitment
             )
         return blob
 
-    async def _find(self, commitment: Commitment) -> Place:
-        place = await self._archive.place_of(commitment)
-        if place is None:
+    async def _find(self, commitment: Commitment) -> Location:
+        location = await self._archive.location_of(commitment)
+        if location is None:
             await self._read_new(Deadline(self._clock, min(self._timeout_ms, REQUEST_MS_MAX // 2), self.name))
-            place = await self._archive.place_of(commitment)
-        if place is None:
+            location = await self._archive.location_of(commitment)
+        if location is None:
             raise BlobMissing(f"there is no blob {commitment} on the chain", layer=self.name, commitment=commitment)
-        return place
+        return location
 
     async def scan(self, after: Cursor, count_max: int) -> Scan:
         """Return this cluster's blobs after a cursor; those that the node has pruned come from the archive."""
@@ -272,31 +272,31 @@ class CelestiaLayer:
     def _deadline(self) -> Deadline:
         return Deadline(self._clock, self._timeout_ms, self.name)
 
-    async def _lasting_place(self, commitment: Commitment, deadline: Deadline) -> Place | None:
+    async def _lasting_location(self, commitment: Commitment, deadline: Deadline) -> Location | None:
         """Where a blob is and will stay for some time; None if it must be submitted (again)."""
-        while (place := await self._archive.place_of(commitment)) is not None:
-            if await self._is_aging(place, deadline):
-                last = await self._archive.place_of(commitment, is_last=True)
+        while (location := await self._archive.location_of(commitment)) is not None:
+            if await self._is_aging(location, deadline):
+                last = await self._archive.location_of(commitment, is_last=True)
                 if last is None or await self._is_aging(last, deadline):
                     return None
-                place = last
-            if await self._is_there(place, deadline):
-                return place
-            await self._archive.forget(place)
+                location = last
+            if await self._is_there(location, deadline):
+                return location
+            await self._archive.forget(location)
         return None
 
-    async def _is_aging(self, place: Place, deadline: Deadline) -> bool:
+    async def _is_aging(self, location: Location, deadline: Deadline) -> bool:
         """Whether the node has pruned a blob, or will soon: it is in the older half of the blocks that are left.
 
         Such a blob is submitted again when it is put, and keeps its old position in the archive.
         """
         tail, head = await self._chain.tail(deadline), await self._chain.head(deadline)
-        return tail > 1 and place.height - tail < (head - tail) // 2
+        return tail > 1 and location.height - tail < (head - tail) // 2
 
-    async def _is_there(self, place: Place, deadline: Deadline) -> bool:
+    async def _is_there(self, location: Location, deadline: Deadline) -> bool:
         """Whether a blob is still at its recorded position. A network that was restarted from scratch has lost it."""
         try:
-            await self._chain.get(place, deadline)
+            await self._chain.get(location, deadline)
         except BlobMissing:
             return False
         return True
@@ -344,17 +344,17 @@ class CelestiaLayer:
             return
 
     async def _from_archive(self, height: int, ordinal: int, tail: int, count_max: int) -> Scan:
-        places = await self._archive.places(height, ordinal, tail, count_max)
+        locations = await self._archive.locations(height, ordinal, tail, count_max)
         kept: list[Kept] = []
         damaged: list[Commitment] = []
-        for place in places:
+        for location in locations:
             try:
-                kept.append(Kept(place.commitment, place.height, await self._archive.read(place.commitment)))
+                kept.append(Kept(location.commitment, location.height, await self._archive.read(location.commitment)))
             except BlobDamaged, BlobMissing:
-                damaged.append(place.commitment)
-        if len(places) < count_max:
+                damaged.append(location.commitment)
+        if len(locations) < count_max:
             return Scan(kept, _format(tail, 0), is_end=True, damaged=damaged)
-        return Scan(kept, _format(places[-1].height, places[-1].ordinal + 1), is_end=False, damaged=damaged)
+        return Scan(kept, _format(locations[-1].height, locations[-1].ordinal + 1), is_end=False, damaged=damaged)
 
     async def _from_chain(
         self, height: int, ordinal: int, head: int, count_max: int, deadline: Deadline, *, completes: bool = True
@@ -369,11 +369,11 @@ class CelestiaLayer:
                 keys += read.foreign_keys
                 damaged += read.damaged
             for found in read.found:
-                if read.height == height and found.place.ordinal < ordinal:
+                if read.height == height and found.location.ordinal < ordinal:
                     continue
                 if len(kept) == count_max:
-                    return Scan(kept, _format(read.height, found.place.ordinal), False, damaged, foreign_count, keys)
-                kept.append(Kept(found.place.commitment, read.height, found.blob))
+                    return Scan(kept, _format(read.height, found.location.ordinal), False, damaged, foreign_count, keys)
+                kept.append(Kept(found.location.commitment, read.height, found.blob))
             is_request_over = (read.height - height + 1) % CELESTIA_HEIGHTS_AT_ONCE == 0
             if is_request_over and read.height < last and deadline.left_ms < self._timeout_ms / 2:
                 # After a timeout, the reader of a slow node would begin at the same height again and again.

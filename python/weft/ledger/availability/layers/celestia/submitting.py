@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from weft.ledger.availability.archive import Archive, Place
+from weft.ledger.availability.archive import Archive, Location
 from weft.ledger.availability.layer import Commitment
 from weft.ledger.availability.layers.celestia.chain import LAYER, Chain
 from weft.ledger.availability.layers.celestia.deadline import Deadline
@@ -177,7 +177,7 @@ class Submitter:
             await self._wait_for(group, error, height_before, deadline)
             return
         await self._archive.note(
-            [Place(height, ordinal, one.commitment, one.mark) for ordinal, one in enumerate(group)]
+            [Location(height, ordinal, one.commitment, one.mark) for ordinal, one in enumerate(group)]
         )
         for one in group:
             _succeed(one, height)
@@ -219,9 +219,9 @@ class Submitter:
         for one in group:
             # Another reader of the chain may have found it meanwhile.
             if one.mark in sent and one.mark not in heights:
-                place = await self._archive.place_of(one.commitment)
-                if place is not None and place.height > sent[one.mark]:
-                    heights[one.mark] = place.height
+                location = await self._archive.location_of(one.commitment)
+                if location is not None and location.height > sent[one.mark]:
+                    heights[one.mark] = location.height
         for one in group:
             if one.mark in heights:
                 _succeed(one, heights[one.mark])

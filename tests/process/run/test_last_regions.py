@@ -20,8 +20,8 @@ print("wrong:", [seed for seed, block in enumerate(blocks) if block != random.Ra
 """
 
 
-def test_read_does_not_run_past_a_place_that_ends_within_a_stripe(pool: Pool) -> None:
-    # After the first place, 46 MiB are free. Half of that is 11.5 stripes.
+def test_read_does_not_run_past_a_region_that_ends_within_a_stripe(pool: Pool) -> None:
+    # After the first region, 46 MiB are free. Half of that is 11.5 stripes.
     pool.cluster.region("taken", size="18MiB")
     options = ("--local", "96MiB", "--remote", "500MiB")
     child = pool.run_module("weft.cli", "run", *options, "--", sys.executable, "-c", PROGRAM)

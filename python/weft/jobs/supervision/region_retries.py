@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from weft.client import Cluster
-from weft.client.regions.region_of_other_process import RemotePlace
+from weft.client.regions.region_of_other_process import RemoteRegion
 from weft.client.regions.temporary_regions import end_abandoned_regions
 from weft.jobs.outage_notice import OutageNotice
 from weft.model.errors import CapacityExceeded, WeftError
@@ -19,15 +19,15 @@ _REJOINING_S: Final = 15.0
 """After an outage, lenders take up to this long to send a heartbeat. Until then the pool seems full."""
 
 
-class RetriedPlaces:
+class RegionRetries:
     """Repeats the requests of one job."""
 
     def __init__(self, outage: OutageNotice) -> None:
         self._outage = outage
         self._refused_at_s = float("-inf")
 
-    def make(self, cluster: Cluster, make: Callable[[], RemotePlace], hold: Callable[[], bool]) -> RemotePlace:
-        """Make a place. While that is late, `hold` is called every second, and returns whether it is still needed."""
+    def make(self, cluster: Cluster, make: Callable[[], RemoteRegion], hold: Callable[[], bool]) -> RemoteRegion:
+        """Make a region. While that is late, `hold` is called every second, and returns whether it is still needed."""
         is_done = threading.Event()
 
         def keep_holding() -> None:
@@ -44,7 +44,7 @@ class RetriedPlaces:
         finally:
             is_done.set()
 
-    def _retry(self, cluster: Cluster, make: Callable[[], RemotePlace], hold: Callable[[], bool]) -> RemotePlace:
+    def _retry(self, cluster: Cluster, make: Callable[[], RemoteRegion], hold: Callable[[], bool]) -> RemoteRegion:
         began_s, has_failed = time.monotonic(), False
         unreachable_at_s = began_s - self._outage.age_s(began_s)
         if unreachable_at_s < self._refused_at_s + _PAUSE_S:

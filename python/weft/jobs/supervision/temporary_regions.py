@@ -1,4 +1,4 @@
-"""Allocates and frees a job's remote memory, in temporary regions that are called places."""
+"""Allocates and frees a job's remote memory, in temporary regions."""
 
 import itertools
 import threading
@@ -11,22 +11,22 @@ from typing import Any, Final
 import msgspec
 
 from weft.client import Cluster, JobUse
-from weft.client.regions.region_of_other_process import RemotePlace, Say
+from weft.client.regions.region_of_other_process import RemoteRegion, Say
 from weft.jobs.outage_notice import OutageNotice
 from weft.jobs.sizes import Sizes
-from weft.jobs.supervision.retried_places import RetriedPlaces
+from weft.jobs.supervision.region_retries import RegionRetries
 from weft.jobs.supervision.use import Use
 from weft.model.constants import MIB
 from weft.model.errors import CapacityExceeded, WeftError
 from weft.model.sizes import format_size
 
-# A place smaller than this is not worth its connections.
-_PLACE_BYTES_MIN: Final = 8 * MIB
-_LAST_PLACE_BYTES_MIN: Final = MIB
+# A region smaller than this is not worth its connections.
+_REGION_BYTES_MIN: Final = 8 * MIB
+_LAST_REGION_BYTES_MIN: Final = MIB
 
 
-class Places:
-    """The places of one job. `region` begins their names. Without a cluster, every request is refused.
+class TemporaryRegions:
+    """The temporary regions of one job. `region` begins their names. Without a cluster, every request is refused.
 
     Requests are queued: one may wait for a dead lender, which is replaced only if the pager's reports are read.
     """
@@ -43,21 +43,21 @@ class Places:
     ) -> None:
         self._cluster, self._region, self._sizes = cluster, region, sizes
         self._send, self._job = send, job
-        self._retried = RetriedPlaces(outage)
+        self._retried = RegionRetries(outage)
         self._names = itertools.count(1)
-        self._places: dict[int, RemotePlace] = {}
+        self._regions: dict[int, RemoteRegion] = {}
         self._next_number = 0
         self._added = threading.Condition()
         self._requests = SimpleQueue[Callable[[], None] | None]()
         self._is_stopped = False
 
     def serve(self) -> None:
-        """Carry out the requests in order until `stop` is called, and then free all places."""
+        """Carry out the requests in order until `stop` is called, and then free all regions."""
         try:
             while (request := self._requests.get()) is not None:
                 request()
         finally:
-            for number in list(self._places):
+            for number in list(self._regions):
                 self._free(number)
 
     def stop(self) -> None:
@@ -66,63 +66,63 @@ class Places:
         self._requests.put(None)
 
     def request(self, size_bytes: int) -> None:
-        """Have the pager answered with a place of at most this size, or with the reason why there is none."""
+        """Have the pager answered with a region of at most this size, or with the reason why there is none."""
         self._requests.put(partial(self._answer, size_bytes))
 
     def release(self, number: int) -> None:
-        """Have an empty place freed."""
+        """Have an empty region freed."""
         self._requests.put(partial(self._free, number))
 
     def note_state(self, number: int, state: dict[str, Any]) -> None:
-        """Pass the pager's report about a place on to its lease."""
+        """Pass the pager's report about a region on to its lease."""
         with self._added:
-            # The pager learns of a place just before it is added here.
+            # The pager learns of a region just before it is added here.
             self._added.wait_for(lambda: number != self._next_number)
-        if (place := self._places.get(number)) is not None:
-            place.note_state(**state)
+        if (region := self._regions.get(number)) is not None:
+            region.note_state(**state)
 
     def report(self, use: Use) -> None:
-        """Have `weft top` show the job with its first place."""
-        if (place := self._places.get(0)) is not None:
-            place.report(msgspec.structs.asdict(use), use.budget_bytes)
+        """Have `weft top` show the job with its first region."""
+        if (region := self._regions.get(0)) is not None:
+            region.report(msgspec.structs.asdict(use), use.budget_bytes)
 
     def _answer(self, size_bytes: int) -> None:
         try:
-            place = self._make(size_bytes)
+            region = self._make(size_bytes)
         except (WeftError, OSError) as refusal:
             # The pager asks early, so this may do no harm. It returns the reason if it exceeds its budget.
-            self._send("no_place", {"reason": str(refusal)})
+            self._send("no_region", {"reason": str(refusal)})
             return
         with self._added:
-            self._places[self._next_number] = place
+            self._regions[self._next_number] = region
             self._next_number += 1
             self._added.notify_all()
 
     def _free(self, number: int) -> None:
-        if (place := self._places.pop(number, None)) is not None:
+        if (region := self._regions.pop(number, None)) is not None:
             with suppress(WeftError):
-                place.end()
+                region.end()
 
-    def _make(self, size_bytes: int) -> RemotePlace:
+    def _make(self, size_bytes: int) -> RemoteRegion:
         if self._cluster is None:
             raise CapacityExceeded(
                 "it does not fit in --local even when compressed; raise --local, or start a cluster with `weft up`"
             )
-        left_bytes = self._sizes.remote_bytes - sum(place.size_bytes for place in self._places.values())
-        if left_bytes < _PLACE_BYTES_MIN:
+        left_bytes = self._sizes.remote_bytes - sum(region.size_bytes for region in self._regions.values())
+        if left_bytes < _REGION_BYTES_MIN:
             raise CapacityExceeded(
                 f"the program has reached its {format_size(self._sizes.remote_bytes)} limit (--remote)"
             )
         make = partial(self._make_largest, self._cluster, size_bytes, left_bytes)
         return self._retried.make(self._cluster, make, self._hold)
 
-    def _make_largest(self, cluster: Cluster, size_bytes: int, left_bytes: int) -> RemotePlace:
+    def _make_largest(self, cluster: Cluster, size_bytes: int, left_bytes: int) -> RemoteRegion:
         name, number = f"{self._region}/{next(self._names)}", self._next_number
         wanted_bytes, replicas = min(size_bytes, left_bytes), self._sizes.replicas
         # The free memory is only an upper bound: replicas need space on different lenders.
-        while wanted_bytes >= min(size_bytes, _LAST_PLACE_BYTES_MIN):
+        while wanted_bytes >= min(size_bytes, _LAST_REGION_BYTES_MIN):
             with suppress(CapacityExceeded):
-                return RemotePlace(
+                return RemoteRegion(
                     cluster, name, wanted_bytes, replicas=replicas, number=number, say=self._send, job=self._job
                 )
             wanted_bytes = min(wanted_bytes, cluster.capacity().free_bytes // replicas) // 2
@@ -130,6 +130,6 @@ class Places:
         raise CapacityExceeded(f"{lack}; `weft up` on another machine lends more")
 
     def _hold(self) -> bool:
-        """Have the pager keep its budget, because its next place is late. Returns whether it still needs that."""
+        """Have the pager keep its budget, because its next region is late. Returns whether it still needs that."""
         self._send("outage", {})
         return not self._is_stopped
