@@ -425,7 +425,7 @@ class RegionMemory(Closeable):
         return self._open_window().is_settled()
 
     def private_pages(self) -> PrivatePages | None:
-        """The changed pages of a private mapping, if they may have to leave this machine's memory."""
+        """The changed pages of a private mapping, if they may have to be evicted."""
         return self._open_window().private_pages()
 
     def store_pages_of(self, pages: PrivatePages) -> None:

@@ -7,10 +7,10 @@ use weft_paging::statistics::{Snapshot, Statistics};
 /// The counters that the threads of a guest share.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Faults with the time they took: remote ones brought a page back, local ones did not.
+    /// Faults with the time they took: remote ones fetched a page, local ones did not.
     pub faults: Statistics,
     pub pages_brought: AtomicU64,
-    pub pages_left: AtomicU64,
+    pub pages_evicted: AtomicU64,
     pub pages_sent: AtomicU64,
     pub pages_returned: AtomicU64,
 }
@@ -28,7 +28,7 @@ impl Counters {
             pages_here: here,
             pages_max: limit,
             pages_brought: load(&self.pages_brought),
-            pages_left: load(&self.pages_left),
+            pages_evicted: load(&self.pages_evicted),
             pages_sent: load(&self.pages_sent),
             pages_returned: load(&self.pages_returned),
         }
@@ -46,8 +46,8 @@ pub struct Counts {
     pub pages_max: u64,
     /// Pages that came from the region.
     pub pages_brought: u64,
-    /// Pages that left for the region.
-    pub pages_left: u64,
+    /// Pages that were evicted to the region.
+    pub pages_evicted: u64,
     /// Those that had changed, and others sent ahead of a hand-over.
     pub pages_sent: u64,
     /// Pages that the guest gave back through its balloon.

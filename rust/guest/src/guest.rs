@@ -34,7 +34,7 @@ pub struct Guest {
 
 impl Guest {
     /// Serves the memory behind `uffd`, which a VMM has registered and sent. `memfd` is the file behind that memory;
-    /// without one, pages can be brought in and cannot leave. At most `local_bytes` are kept here.
+    /// without one, pages can be fetched and cannot be evicted. At most `local_bytes` are kept here.
     ///
     /// # Errors
     /// `InvalidInput` if the VMM has sent something else.
@@ -55,7 +55,7 @@ impl Guest {
             table: Mutex::new(Table::new(memory.end(), content != Content::Zeros)),
             memory,
             home,
-            leaving: Mutex::new(Outgoing::new()),
+            outgoing: Mutex::new(Outgoing::new()),
             wanted_bytes: AtomicU64::new(limit * PAGE_BYTES as u64),
             limit: AtomicU64::new(limit),
             counters: Counters::default(),
@@ -87,7 +87,7 @@ impl Guest {
         Ok(())
     }
 
-    /// Changes how much of the guest's memory may be here, and returns once no more is, or nothing more can leave.
+    /// Changes how much of the guest's memory may be here, and returns once no more is, or nothing more can be evicted.
     pub fn set_local(&self, bytes: u64) {
         self.served.wanted_bytes.store(bytes.max(LOCAL_BYTES_MIN), Ordering::Release);
         self.follow_machine();
@@ -111,9 +111,9 @@ impl Guest {
     /// stands still, all of its memory is home.
     ///
     /// # Errors
-    /// The home did not take pages, or pages of this guest cannot leave.
+    /// The home did not take pages, or pages of this guest cannot be evicted.
     pub fn send_written(&self) -> Result<u64, PagerError> {
-        if !self.served.memory.can_leave() {
+        if !self.served.memory.can_evict() {
             let detail = "the VMM shares no memfd of the guest memory, so pages cannot be evicted".to_owned();
             return Err(PagerError::NotSupported { detail });
         }

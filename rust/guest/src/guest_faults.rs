@@ -77,7 +77,7 @@ impl Memory for GuestFaults {
         let mut table = served.table.lock_unpoisoned();
         match table.state(page) {
             // The evictor wakes the threads that wait for it.
-            PageState::Leaving => {}
+            PageState::Evicting => {}
             PageState::Unwritten => {
                 table.set(page..page + 1, PageState::Here);
                 served.protect(&mut table, page..page + 1, false);

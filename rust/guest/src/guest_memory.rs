@@ -45,7 +45,7 @@ pub enum Content {
 #[derive(Debug)]
 pub(crate) struct GuestMemory {
     pub uffd: Uffd,
-    /// `None` if the VMM shares no file. Pages of such a guest can be brought in, and cannot leave.
+    /// `None` if the VMM shares no file. Pages of such a guest can be fetched, and cannot be evicted.
     file: Option<File>,
     /// Whether other guests have mapped the file too.
     is_common: bool,
@@ -87,7 +87,7 @@ impl GuestMemory {
         if is_common && file.is_none() {
             return Err(invalid("clones need a shared file".to_owned()));
         }
-        // A VMM that only restores has asked for missing pages alone. Pages that leave must also be protected.
+        // A VMM that only restores has asked for missing pages alone. Pages that are evicted must also be protected.
         let evicts = file.is_some() && !is_common;
         for part in &parts {
             uffd.register_at(part.address, part.bytes, evicts).map_err(|error| {
@@ -103,8 +103,8 @@ impl GuestMemory {
         Ok(Self { uffd, file, is_common, parts })
     }
 
-    /// Whether pages can leave.
-    pub fn can_leave(&self) -> bool {
+    /// Whether pages can be evicted.
+    pub fn can_evict(&self) -> bool {
         self.file.is_some() && !self.is_common
     }
 
@@ -154,12 +154,12 @@ impl GuestMemory {
     /// Reads pages that are here.
     pub fn read(&self, page: u64, into: &mut [u8]) -> io::Result<()> {
         // Reading through a mapping would be a SIGBUS if the VMM shortens the file.
-        self.file.as_ref().expect("pages can leave").read_exact_at(into, page * PAGE)
+        self.file.as_ref().expect("pages can be evicted").read_exact_at(into, page * PAGE)
     }
 
     /// Drops pages that are here, so that the guest misses them.
     pub fn drop_pages(&self, page: u64, count: u64) -> io::Result<()> {
-        let file = self.file.as_ref().expect("pages can leave");
+        let file = self.file.as_ref().expect("pages can be evicted");
         Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, page * PAGE, count * PAGE)?)
     }
 }

@@ -6,21 +6,21 @@
 //!
 //! ```text
 //! guest's memory (VMM) ◄── fault: copied in ── Guest ◄── read ── window of the region ◄──► lenders
-//!                       ── leaves: copied out ─►      ── write ─►
+//!                       ── evicted: copied out ─►     ── write ─►
 //! ```
 //!
-//! Where to start reading: `guest_faults` connects it to the pager's fault loop, `leaving` sends pages home, `page_states` knows where each
-//! page is.
+//! Where to start reading: `guest_faults` connects it to the pager's fault loop, `eviction` sends pages home, `page_states` knows where
+//! each page is.
 
 #![forbid(unsafe_code)]
 
 mod counts;
+mod eviction;
 mod guest;
 mod guest_faults;
 mod guest_memory;
 mod home;
 mod kernel_support;
-mod leaving;
 mod lender_deadline;
 mod page_installation;
 mod page_states;

@@ -26,9 +26,9 @@ const MESSAGES_MAX: usize = 64;
 
 /// What sending pages home needs.
 pub(crate) struct Outgoing {
-    /// Memory for the pages that leave together.
+    /// Memory for the pages that are evicted together.
     pub buffer: Vec<u8>,
-    /// Pages do not leave until then, because the home refused some.
+    /// No pages are evicted until then, because the home refused some.
     pub paused_until: Instant,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Served {
     pub home: Box<dyn Home>,
     pub table: Mutex<Table>,
     /// Held while pages are read in the guest and written home, so that no older content arrives there later.
-    pub leaving: Mutex<Outgoing>,
+    pub outgoing: Mutex<Outgoing>,
     /// How much may be here as long as the machine has the memory.
     pub wanted_bytes: AtomicU64,
     /// How many pages may be here now.
@@ -147,8 +147,8 @@ impl Served {
                 Some(Why::Changing) => self.follow_change(table),
                 // Versions of Firecracker put other memory in the place of what a guest gives back. The kernel serves
                 // that, and refuses every range that reaches into it. If the VMM has ended, it is not asked again.
-                Some(Why::Unregistered) if !self.memory.can_leave() && count > 1 => step = count / 2,
-                Some(Why::Unregistered | Why::Exited) if !self.memory.can_leave() => {
+                Some(Why::Unregistered) if !self.memory.can_evict() && count > 1 => step = count / 2,
+                Some(Why::Unregistered | Why::Exited) if !self.memory.can_evict() => {
                     add(&self.counters.pages_returned, table.returned(page..page + 1));
                     page += 1;
                 }

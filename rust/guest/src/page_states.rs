@@ -24,7 +24,7 @@ pub(crate) enum PageState {
     /// In the guest's memory, write-protected, and as it is at home.
     Unwritten,
     /// On its way home. Whoever sends it wakes the threads that wait for it.
-    Leaving,
+    Evicting,
 }
 
 /// The pages of one guest.
@@ -63,7 +63,7 @@ impl Table {
         self.states.len() as u64
     }
 
-    /// Pages that take up memory here, with those that are arriving or leaving.
+    /// Pages that take up memory here, with those that are arriving or being evicted.
     pub fn here(&self) -> u64 {
         self.here
     }
@@ -137,8 +137,8 @@ impl Table {
         had_content as u64
     }
 
-    /// Names the pages that should leave next, all in one block. They are leaving from now on.
-    pub fn next_to_leave(&mut self) -> Option<Vec<u64>> {
+    /// Names the pages that should be evicted next, all in one block. They are being evicted from now on.
+    pub fn next_to_evict(&mut self) -> Option<Vec<u64>> {
         loop {
             let block = u64::from(self.policy.next()?);
             let pages = block * BLOCK_PAGES..((block + 1) * BLOCK_PAGES).min(self.pages());
@@ -155,7 +155,7 @@ impl Table {
         self.policy.is_thrashing()
     }
 
-    /// Records that a page that was named to leave has stayed.
+    /// Records that a page that was named for eviction has stayed.
     pub fn stayed(&mut self, page: u64) {
         self.set(page..page + 1, PageState::Here);
         self.policy.stayed((page / BLOCK_PAGES) as u32);
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(table.here(), 20);
         table.arrived(10..30);
         table.set(12..13, PageState::Unwritten);
-        assert_eq!(table.next_to_leave().map(|pages| pages.len()), Some(20));
+        assert_eq!(table.next_to_evict().map(|pages| pages.len()), Some(20));
         table.set(10..20, PageState::Away);
         assert_eq!(table.returned(15..25), 10);
         assert_eq!(table.here(), 5);

@@ -134,14 +134,14 @@ fn count_up(vmm: &Vmm, rounds: u64) {
 }
 
 #[test]
-fn no_write_is_lost_while_pages_leave_and_return() {
+fn no_write_is_lost_while_pages_are_evicted_and_refault() {
     let Some(vmm) = Vmm::start() else { return };
     let guest = vmm.serve(&home(), Content::Zeros);
     count_up(&vmm, 4);
     assert!((0..PAGES).all(|page| vmm.number(page) == 4));
     let counts = guest.counts();
     assert!(counts.pages_here <= counts.pages_max + 256, "{} of {}", counts.pages_here, counts.pages_max);
-    assert!(counts.pages_left > PAGES as u64, "{counts:?}");
+    assert!(counts.pages_evicted > PAGES as u64, "{counts:?}");
     assert_eq!(guest.trouble(), None);
 }
 

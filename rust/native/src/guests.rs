@@ -75,7 +75,7 @@ impl Guest {
         stats.set_item("budget_bytes", counts.pages_max * PAGE_BYTES as u64)?;
         stats.set_item("resident_bytes", counts.pages_here * PAGE_BYTES as u64)?;
         stats.set_item("pages_brought", counts.pages_brought)?;
-        stats.set_item("pages_evicted", counts.pages_left)?;
+        stats.set_item("pages_evicted", counts.pages_evicted)?;
         stats.set_item("pages_sent", counts.pages_sent)?;
         stats.set_item("pages_returned", counts.pages_returned)?;
         Ok(stats)

@@ -107,7 +107,7 @@ impl ArrayMemory {
             // loses its content.
             let length = self.allocations.lock_unpoisoned().length_at(offset);
             if let Some(length) = length {
-                // If it fails, the pages leave as any others.
+                // If it fails, the pages are evicted like any others.
                 let _ = self.pager.discard(offset, length);
             }
         }

@@ -398,7 +398,7 @@ impl Window {
         Ok(self.pager()?.touch_order())
     }
 
-    /// The changed pages of a private window, which may have to leave.
+    /// The changed pages of a private window, which may have to be evicted.
     fn private_pages(&self) -> Option<PrivatePages> {
         self.private.as_ref().map(|pages| PrivatePages(Arc::clone(pages)))
     }

@@ -98,12 +98,12 @@ impl Copier {
         to_keep
     }
 
-    /// Step 3, for those of the `held` pages that are `leaving`. Returns `false` if they are not at their addresses any more.
+    /// Step 3, for those of the `held` pages that are `evicting`. Returns `false` if they are not at their addresses any more.
     fn copy_and_release(
         &self,
         pipe: &HeldPages,
         held: Pages,
-        leaving: u64,
+        evicting: u64,
         to_keep: u64,
         slot: Span,
         source: Source<'_>,
@@ -111,12 +111,12 @@ impl Copier {
         #[expect(unsafe_code, reason = "the kernel copies straight into the staging memory")]
         // SAFETY: only the thread that has a slot uses it, and the program cannot reach it.
         let (content, _) = unsafe { std::slice::from_raw_parts_mut(slot.base(), slot.len()) }.as_chunks_mut::<PAGE>();
-        let read = where_possible(leaving, |index, count| {
+        let read = where_possible(evicting, |index, count| {
             let into = content[index as usize..][..count as usize].as_flattened_mut();
             self.memory.read(held.span(index, count).base() as u64, into).is_ok()
         });
         let has_moved = (source.has_moved)();
-        let unread = if has_moved { leaving } else { leaving & !read };
+        let unread = if has_moved { evicting } else { evicting & !read };
         for index in bits_of(if unread | to_keep == 0 { 0 } else { held.bits }) {
             if let Some(kept) = self.kept.as_ref().filter(|_| to_keep >> index & 1 == 1) {
                 kept.lock_unpoisoned().take_over(pipe).unwrap_or_else(|cause| abort(&cause));
@@ -184,25 +184,25 @@ impl Remover for Copier {
         let gaps = marked.bits & !clean.bits;
         // Even a call that fails may have marked some.
         marked.spans().for_each(|span| drop(span.mark_clean()));
-        let leaving = clean.with(clean.bits & !(source.repeated)(clean));
+        let evicting = clean.with(clean.bits & !(source.repeated)(clean));
         // No copy of the others is kept, so they must be dirty before the pipe releases them.
-        guarded.release(clean.bits & !leaving.bits);
-        let to_keep = self.mark_dirty(clean.with(clean.bits & !leaving.bits), source);
+        guarded.release(clean.bits & !evicting.bits);
+        let to_keep = self.mark_dirty(clean.with(clean.bits & !evicting.bits), source);
 
         // From here on there is no way back: a clean page may be gone at any time.
         let mut gone = 0;
-        if self.copy_and_release(pipe, held, leaving.bits, to_keep, slot, source) {
-            leaving.with(bridged(leaving.bits, gaps)).spans().for_each(|span| drop(span.reclaim()));
+        if self.copy_and_release(pipe, held, evicting.bits, to_keep, slot, source) {
+            evicting.with(bridged(evicting.bits, gaps)).spans().for_each(|span| drop(span.reclaim()));
             // Step 5 finds the pages that this misses.
-            gone = leaving.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);
+            gone = evicting.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);
         } else {
             bits_of(gaps).for_each(|index| drop(marked.span(index, 1).mark_dirty()));
         }
         drop(guarded);
-        for index in bits_of(leaving.bits & !gone) {
-            gone |= u64::from(leaving.span(index, 1).mark_dirty().is_err()) << index;
+        for index in bits_of(evicting.bits & !gone) {
+            gone |= u64::from(evicting.span(index, 1).mark_dirty().is_err()) << index;
         }
-        Ok(Taken { pages: if (source.has_moved)() { leaving.bits } else { gone }, reported: marked.bits })
+        Ok(Taken { pages: if (source.has_moved)() { evicting.bits } else { gone }, reported: marked.bits })
     }
 
     fn takes_zeros(&self) -> bool {

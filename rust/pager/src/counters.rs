@@ -61,19 +61,19 @@ counters! {
     pages_lost,
     /// Pages given up because their read outlived its deadline without a reply or an error.
     watchdog_rescues,
-    /// Pages that left the window to make room, for the compressed tier or their home nodes.
+    /// Pages that were evicted from the window to make room, for the compressed tier or their home nodes.
     pages_evicted,
     /// Those of them that entered the compressed tier.
     pages_compressed,
-    /// Pages that came back from there.
+    /// Pages that were restored from there.
     pages_restored,
     /// Faults that found their page there.
     faults_compressed,
     /// Microseconds that they took.
     compressed_wait_us,
-    /// Pages that were touched again while they left.
+    /// Pages that were touched again while they were being evicted.
     pages_brought_back,
-    /// Times that a home node refused pages that were to leave.
+    /// Times that a home node refused pages that were to be evicted.
     evictions_refused,
     /// Microseconds that faults waited for capacity or for a transport buffer.
     room_wait_us,

@@ -1,4 +1,4 @@
-//! What is done about lenders that refuse pages which leave.
+//! What is done about lenders that refuse pages which are evicted.
 //!
 //! Their replicas may be given up, if others have the extents. Until then the pages stay in local memory, and the program
 //! is told if that lasts.

@@ -183,7 +183,7 @@ fn concurrent_drop_and_touch_read_correct_pages() {
     });
 }
 
-/// A program changes its address space while pages leave all the time.
+/// A program changes its address space while pages are evicted all the time.
 #[test]
 fn address_space_changes_under_eviction() {
     const PAGES: u64 = 8192;

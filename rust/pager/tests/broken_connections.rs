@@ -38,7 +38,7 @@ fn breaking_connections(lender: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Writes every page of a window that is twice its budget, again and again, and compares what comes back.
+/// Writes every page of a window that is twice its budget, again and again, and compares what is fetched.
 #[test]
 fn pages_survive_broken_connections() {
     let layout = Layout::new(STRIPE_BYTES, vec![Band { first_stripe: 0, stripes: STRIPES, extents: vec![0] }]).unwrap();

@@ -99,7 +99,7 @@ fn pages_that_do_not_fit_compressed_stay_whole() {
 }
 
 #[test]
-fn random_content_that_cannot_leave_keeps_no_other_page_back() {
+fn random_content_that_cannot_be_evicted_keeps_no_other_page_back() {
     let Some((pager, _)) = private(PAGES, 0) else { return };
     let random = |page: u64| if page < LOCAL_PAGES / 8 { ALL } else { 8 };
     (0..PAGES).for_each(|page| page_of(&pager, page).copy_from(&content(page + 1, random(page))));
@@ -113,7 +113,7 @@ fn random_content_passes_through() {
     let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
     fill(&pager, PAGES, ALL);
     assert!(pager.counters().bytes_evicted.get() >= LOCAL_BYTES_MIN / 2);
-    // Pages of zeros may have been fetched ahead, and have left before they were written.
+    // Pages of zeros may have been fetched ahead, and have been evicted before they were written.
     assert!(pager.compressed().bytes < LOCAL_BYTES_MIN / 8, "{:?}", pager.compressed());
     assert_filled(&pager, PAGES, ALL);
 }
@@ -166,7 +166,7 @@ fn flush_has_every_write_from_before_it() {
     let is_done = AtomicBool::new(false);
     let missed = std::thread::scope(|scope| {
         scope.spawn(|| {
-            // It also reads, so that changed pages come back and are not written again.
+            // It also reads, so that changed pages refault and are not written again.
             for word in std::iter::successors(Some(1), |word| Some(next(*word)))
                 .take_while(|_| !is_done.load(Ordering::Relaxed))
             {
@@ -226,7 +226,7 @@ fn calls_find_compressed_pages_while_the_lender_is_gone() {
     for version in [1, 1000] {
         let bytes: Vec<u8> = (0..PAGES).flat_map(|page| content(page + version, 1)).collect();
         pager.write(0, &bytes, soon()).expect("write");
-        // Pages that left in the moment of a call would fault, and then be asked of the lender.
+        // Pages that were evicted in the moment of a call would fault, and then be asked of the lender.
         await_that(|| pager.resident_bytes().expect("count") <= LOCAL_BYTES_MIN);
         let mut found = vec![0; 64 * PAGE];
         pager.read(0, &mut found, soon()).expect("the pages are here");
@@ -235,7 +235,7 @@ fn calls_find_compressed_pages_while_the_lender_is_gone() {
 }
 
 #[test]
-fn forgotten_pages_leave_the_tier_too() {
+fn forgotten_pages_are_evicted_from_the_tier_too() {
     let home = Home::fresh(PAGES);
     let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
     fill(&pager, PAGES, 8);
@@ -272,7 +272,7 @@ fn damaged_slot_is_an_error_and_not_content() {
 #[test]
 fn scan_over_scattered_slots_is_read_ahead() {
     let Some((pager, _)) = private(PAGES, 2 * PAGES) else { return };
-    // Every other page compresses, and so leaves later than its neighbours.
+    // Every other page compresses, and so is evicted later than its neighbours.
     let random = |page: u64| [QUARTER, ALL][page as usize % 2];
     (0..PAGES).for_each(|page| page_of(&pager, page).copy_from(&content(page + 1, random(page))));
     await_that(|| pager.forget(0, PAGES * PAGE as u64).is_ok() && pager.compressed().bytes == 0);
@@ -305,9 +305,9 @@ fn pinned_page_is_not_compressed_and_its_writes_are_flushed() {
     let home = Home::fresh(PAGES);
     let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
     fill(&pager, PAGES, 8);
-    // Pinning brings the page back from the tier.
+    // Pinning restores the page from the tier.
     let Some(mut pinned) = weft_sys::skipped_tests::or_skip(Pinned::new(page_of(&pager, PINNED))) else { return };
-    let others_leave = || {
+    let evict_others = || {
         let compressed = pager.counters().pages_compressed.get();
         await_that(|| {
             (PINNED + 1..PAGES).for_each(|page| assert_eq!(touch(&pager, page), page + 1));
@@ -316,12 +316,12 @@ fn pinned_page_is_not_compressed_and_its_writes_are_flushed() {
         await_that(|| pager.forget(0, 64 * PAGE as u64).is_ok());
     };
     pager.flush(soon()).expect("flush");
-    others_leave();
-    // If the page had left, this would go to memory that is not in the window any more.
+    evict_others();
+    // If the page had been evicted, this would go to memory that is not in the window any more.
     pinned.read(&std::fs::File::open("/proc/self/exe").expect("this program"), page_of(&pager, PINNED));
     assert_eq!(&read(&pager, PINNED)[..4], b"\x7fELF");
     drop(pinned);
-    others_leave();
+    evict_others();
     pager.flush(soon()).expect("flush");
     assert_eq!((&read(&pager, PINNED)[..4], home.first_byte(PINNED)), (&b"\x7fELF"[..], 0x7f));
 }
@@ -333,7 +333,7 @@ fn pages_in_use_stay_while_others_come_and_go() {
     let Some((pager, _)) = private(2 * PAGES, 0) else { return };
     fill(&pager, 2 * PAGES, 8);
     // Every 32nd page is hot, so that no block is hot as a whole.
-    let (mut word, mut left_again) = (1, 0);
+    let (mut word, mut refaults) = (1, 0);
     let pagemap = Pagemap::open().expect("page map");
     for _ in 0..COLD_TOUCHES {
         word = next(word);
@@ -341,10 +341,10 @@ fn pages_in_use_stay_while_others_come_and_go() {
         let hot = (word >> 16) % HOT * 32;
         let (start, mut is_here) = (page_of(&pager, hot).base() as u64, false);
         pagemap.resident(start, start + PAGE as u64, |_, _| is_here = true).expect("scan");
-        left_again += u64::from(!is_here);
+        refaults += u64::from(!is_here);
         touch(&pager, hot);
     }
-    // In order of arrival, each would leave once while as many pages come as there is capacity for.
+    // In order of arrival, each would be evicted once while as many pages come as there is capacity for.
     let by_arrival = HOT * COLD_TOUCHES / LOCAL_PAGES;
-    assert!(left_again < by_arrival * 3 / 4, "{left_again} faults on hot pages, {by_arrival} in order of arrival");
+    assert!(refaults < by_arrival * 3 / 4, "{refaults} faults on hot pages, {by_arrival} in order of arrival");
 }

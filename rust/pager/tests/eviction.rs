@@ -97,7 +97,7 @@ fn unchanged_pages_are_not_sent() {
     }
     pager.flush(soon()).expect("flush");
     let sent = pager.counters().bytes_evicted.get() + pager.counters().bytes_flushed.get();
-    // A page that was copied back while it left counts as written.
+    // A page that was copied back while it was being evicted counts as written.
     let again = pager.counters().pages_brought_back.get();
     assert!(sent / PAGE as u64 <= PAGES / 8 + again, "{} pages were sent", sent / PAGE as u64);
     assert!((0..PAGES).step_by(8).all(|page| home.first_byte(page) == 1));
@@ -138,7 +138,7 @@ fn splice(pages: Span, into: &impl AsRawFd) {
 }
 
 #[test]
-fn pages_in_a_pipe_keep_their_content_when_they_leave() {
+fn pages_in_a_pipe_keep_their_content_when_they_are_evicted() {
     with_and_without_tier(|small| {
         const SPLICED: u64 = 16;
         let home = Home::fresh(PAGES);
@@ -276,9 +276,9 @@ fn flush_sends_whole_pages_whatever_the_budget() {
 }
 
 /// Why pages are moved out in one step: a copy that is taken before the page is dropped misses what is written between.
-/// With this budget, blocks that were touched again may be due to leave again at once.
+/// With this budget, blocks that were touched again may be due to be evicted again at once.
 #[test]
-fn pages_that_leave_again_at_once_keep_their_updates() {
+fn pages_that_are_evicted_again_at_once_keep_their_updates() {
     let pages = 24_576;
     let home = Home::fresh(pages);
     let enough_to_compare = Options { local: LocalBudget::Bytes(64 << 20), ..options() };
@@ -333,7 +333,7 @@ fn copying_before_dropping_loses_updates() {
 }
 
 #[test]
-fn refused_pages_stay_and_leave_later() {
+fn refused_pages_stay_and_are_evicted_later() {
     with_and_without_tier(|small| {
         let home = Home::fresh(PAGES);
         home.refuses_writes.store(true, Ordering::Relaxed);
@@ -464,15 +464,15 @@ fn tiny_budget_is_refused() {
 }
 
 #[test]
-fn forgotten_pages_leave_and_come_back() {
+fn forgotten_pages_are_evicted_and_refault() {
     let home = Home::written(PAGES);
     let Some(pager) = window(&home, RegionMode::Exclusive, &options()) else { return };
     for page in 0..1000 {
         write_byte(&pager, page, 5);
     }
     let range = 100 * PAGE as u64 + 1..900 * PAGE as u64 - 1;
-    let left = pager.forget(range.start, range.end - range.start).expect("forget");
-    assert_eq!(left / PAGE as u64, 798);
+    let evicted = pager.forget(range.start, range.end - range.start).expect("forget");
+    assert_eq!(evicted / PAGE as u64, 798);
     assert!((100..900).all(|page| page == 100 || page == 899 || home.first_byte(page) == 5));
     assert!((0..1000).all(|page| touch(&pager, page) as u8 == 5));
     pager.flush(soon()).expect("flush");

@@ -31,7 +31,7 @@ fn many_threads_touch_pages_in_any_order() {
 }
 
 #[test]
-fn pages_that_left_come_back() {
+fn evicted_pages_refault() {
     const PAGES: u64 = 8192;
     let home = Home::written(PAGES);
     let options = Options { local: LocalBudget::Bytes(8 << 20), ..inline() };

@@ -29,6 +29,6 @@ fn program_that_locks_its_memory_sees_the_content() {
     for mode in [RegionMode::Read, RegionMode::Exclusive] {
         let after = window(&home, mode, &small).expect("as before");
         assert!((0..PAGES).all(|page| touch(&after, page) == page), "{mode:?}");
-        assert!(after.counters().pages_evicted.get() > 0, "unlocked pages leave");
+        assert!(after.counters().pages_evicted.get() > 0, "unlocked pages are evicted");
     }
 }

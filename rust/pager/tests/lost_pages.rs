@@ -192,7 +192,7 @@ fn recovered_page_is_flushed() {
     assert!(!try_touch(&pager, 5));
     assert!(!try_touch(&pager, 6));
     home.stall(false);
-    // The scan continues after them. Read-ahead, and the requests for lost pages, bring them back.
+    // The scan continues after them. Read-ahead, and the requests for lost pages, fetch them.
     for page in (0..4).chain(7..20) {
         assert_eq!(touch(&pager, page), page);
     }

@@ -99,7 +99,7 @@ impl Drop for Private {
 }
 
 #[test]
-fn changed_pages_leave_and_come_back() {
+fn changed_pages_are_evicted_and_refault() {
     let Some(private) = Private::open(usize::MAX) else { return };
     for round in 1..3 {
         for page in 0..PAGES {
@@ -212,7 +212,7 @@ fn pages_that_a_temporary_region_refuses_stay() {
 }
 
 #[test]
-fn forgotten_changes_leave_and_come_back() {
+fn forgotten_changes_are_evicted_and_refault() {
     // Pages that are read ahead could arrive after the call.
     let Some(private) = Private::open_with(usize::MAX, &Options { readahead: Readahead::None, ..options() }) else {
         return;
@@ -231,7 +231,7 @@ fn window_that_is_only_read_needs_no_temporary_region() {
 }
 
 #[test]
-fn pages_dropped_while_they_leave_show_the_region() {
+fn pages_dropped_while_being_evicted_show_the_region() {
     let Some(private) = Private::open_with(usize::MAX, &Options { readahead: Readahead::None, ..options() }) else {
         return;
     };

@@ -36,7 +36,7 @@ fn write_word(pager: &Pager, page: u64, word: u64) {
 fn reading_leaves_nothing_to_send() {
     let home = Home::written(PAGES);
     let Some(pager) = scanned(&home) else { return };
-    // A page that was copied back while it left counts as written.
+    // A page that was copied back while it was being evicted counts as written.
     let again = pager.counters().pages_brought_back.get() * PAGE as u64;
     assert!(pager.counters().bytes_evicted.get() <= again);
     assert!(pager.dirty_bytes().expect("scan") <= again);
@@ -77,23 +77,23 @@ fn read_only_scan_after_a_sequential_fill_writes_nothing_back() {
 #[test]
 fn page_that_is_changed_back_after_a_flush_is_sent() {
     let last = PAGES - 300..PAGES;
-    for leaves in [false, true] {
+    for evicts in [false, true] {
         let home = Home::written(PAGES);
         let Some(pager) = scanned(&home) else { return };
         last.clone().for_each(|page| write_word(&pager, page, 0));
         pager.flush(soon()).expect("flush");
         assert!(last.clone().all(|page| home.first_byte(page) == 0));
         last.clone().for_each(|page| write_word(&pager, page, page));
-        if leaves {
+        if evicts {
             pager.forget(last.start * PAGE as u64, 300 * PAGE as u64).expect("forget");
         }
         pager.flush(soon()).expect("flush");
-        assert!(last.clone().all(|page| home.first_byte(page) == page as u8), "leaves: {leaves}");
+        assert!(last.clone().all(|page| home.first_byte(page) == page as u8), "evicts: {evicts}");
     }
 }
 
 #[test]
-fn page_that_is_changed_back_after_it_left_is_sent() {
+fn page_that_is_changed_back_after_its_eviction_is_sent() {
     let last = PAGES - 300..PAGES;
     let home = Home::written(PAGES);
     let Some(pager) = scanned(&home) else { return };
@@ -101,7 +101,7 @@ fn page_that_is_changed_back_after_it_left_is_sent() {
     for word in [|_| 0, |page| page] as [fn(u64) -> u64; 2] {
         last.clone().for_each(|page| write_word(&pager, page, word(page)));
         forget();
-        // Some may have been leaving already.
+        // The eviction of some may have begun already.
         await_that(|| last.clone().all(|page| home.first_byte(page) == word(page) as u8));
         assert!(last.clone().all(|page| touch(&pager, page) == word(page)));
     }
@@ -159,7 +159,7 @@ impl PageSink for LateSink {
 #[test]
 fn page_that_was_dropped_while_it_was_sent_is_sent_again() {
     const DROPPED: u64 = 5;
-    for leaves in [false, true] {
+    for evicts in [false, true] {
         let (home, delay) = (Home::written(PAGES), Arc::new(Delay::default()));
         let sink = LateSink(Sink(Arc::clone(&home)), Arc::clone(&delay));
         let (source, bytes) = (Arc::new(Source(Arc::clone(&home))), PAGES * PAGE as u64);
@@ -169,7 +169,7 @@ fn page_that_was_dropped_while_it_was_sent_is_sent_again() {
         delay.is_wanted.store(true, Ordering::SeqCst);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                if leaves {
+                if evicts {
                     pager.forget(DROPPED * PAGE as u64, PAGE as u64).expect("forget");
                 } else {
                     pager.flush(soon()).expect("flush");
@@ -183,6 +183,6 @@ fn page_that_was_dropped_while_it_was_sent_is_sent_again() {
         assert_eq!(home.first_byte(DROPPED), 99);
         write_word(&pager, DROPPED, DROPPED);
         pager.flush(soon()).expect("flush");
-        assert_eq!(home.first_byte(DROPPED), DROPPED as u8, "leaves: {leaves}");
+        assert_eq!(home.first_byte(DROPPED), DROPPED as u8, "evicts: {evicts}");
     }
 }

@@ -4,7 +4,7 @@
 //! * Content that the program dropped (`MADV_DONTNEED`) while it was being fetched must not return:
 //!   [`InFlight::drop_range`] marks such pages.
 //! * An evicted page is written to its lender, and until that has acknowledged it, a read may still bring the old content.
-//!   [`InFlight::leave`] marks the page in every run under way and in every run that begins meanwhile.
+//!   [`InFlight::begin_eviction`] marks the page in every run under way and in every run that begins meanwhile.
 
 /// Most pages in a run: one bit each in its bitmaps.
 pub const RUN_PAGES_MAX: u32 = 64;
@@ -31,12 +31,12 @@ pub const fn low_bits(count: u32) -> u64 {
 pub struct InFlight {
     slots: Vec<Option<Run>>,
     free: Vec<Slot>,
-    leaving: Vec<Leaving>,
+    evictions: Vec<Eviction>,
 }
 
 /// Pages on their way to their home nodes.
 #[derive(Clone, Copy, Debug)]
-struct Leaving {
+struct Eviction {
     first: u64,
     pages: u64,
     /// Where their content is until they have arrived.
@@ -47,7 +47,8 @@ impl InFlight {
     /// Records that `count` pages from `first` on are requested.
     pub fn begin(&mut self, first: u64, count: u32) -> Slot {
         assert!((1..=RUN_PAGES_MAX).contains(&count), "a run has 1 to {RUN_PAGES_MAX} pages, not {count}");
-        let dropped = self.leaving.iter().fold(0, |bits, leaving| bits | overlap(first, leaving.first, leaving.pages));
+        let dropped =
+            self.evictions.iter().fold(0, |bits, eviction| bits | overlap(first, eviction.first, eviction.pages));
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             Slot(self.slots.len() - 1)
@@ -87,45 +88,45 @@ impl InFlight {
         self.slots[slot.0].as_mut().expect("a slot is used until it is ended").dropped |= pages;
     }
 
-    /// Marks pages as leaving; bit 0 of `pages` is page `first`. `staging_slot` is where their content is meanwhile, a
-    /// number of the caller's choice.
-    pub fn leave(&mut self, first: u64, pages: u64, staging_slot: usize) {
-        self.leaving.push(Leaving { first, pages, staging_slot });
+    /// Marks pages as being evicted; bit 0 of `pages` is page `first`. `staging_slot` is where their content is meanwhile,
+    /// a number of the caller's choice.
+    pub fn begin_eviction(&mut self, first: u64, pages: u64, staging_slot: usize) {
+        self.evictions.push(Eviction { first, pages, staging_slot });
         for run in self.slots.iter_mut().flatten() {
             run.dropped |= overlap(run.first, first, pages);
         }
     }
 
-    /// Takes back the mark of one page: it did not leave, or its content is of no use any more.
+    /// Takes back the mark of one page: it was not evicted, or its content is of no use any more.
     pub fn stay(&mut self, page: u64) {
         self.stay_all(page, page + 1);
     }
 
     /// As [`stay`](Self::stay), for pages `first..end`.
     pub fn stay_all(&mut self, first: u64, end: u64) {
-        for leaving in &mut self.leaving {
-            let from = first.clamp(leaving.first, leaving.first + 64) - leaving.first;
-            let to = end.clamp(leaving.first, leaving.first + 64) - leaving.first;
-            leaving.pages &= !(low_bits(to as u32) & !low_bits(from as u32));
+        for eviction in &mut self.evictions {
+            let from = first.clamp(eviction.first, eviction.first + 64) - eviction.first;
+            let to = end.clamp(eviction.first, eviction.first + 64) - eviction.first;
+            eviction.pages &= !(low_bits(to as u32) & !low_bits(from as u32));
         }
     }
 
-    /// Where the content of `page` is while it leaves: the staging slot, and the page's index in it.
-    pub fn leaving(&self, page: u64) -> Option<(usize, u32)> {
-        self.leaving.iter().find_map(|leaving| {
-            let index = page.checked_sub(leaving.first).filter(|index| *index < 64)?;
-            (leaving.pages >> index & 1 == 1).then_some((leaving.staging_slot, index as u32))
+    /// Where the content of `page` is while it is being evicted: the staging slot, and the page's index in it.
+    pub fn evicting(&self, page: u64) -> Option<(usize, u32)> {
+        self.evictions.iter().find_map(|eviction| {
+            let index = page.checked_sub(eviction.first).filter(|index| *index < 64)?;
+            (eviction.pages >> index & 1 == 1).then_some((eviction.staging_slot, index as u32))
         })
     }
 
-    /// The pages that began to leave with page `first` as bit 0, and still do.
-    pub fn leaving_from(&self, first: u64) -> u64 {
-        self.leaving.iter().filter(|leaving| leaving.first == first).fold(0, |bits, leaving| bits | leaving.pages)
+    /// The pages that are still being evicted with page `first` as bit 0.
+    pub fn evicting_from(&self, first: u64) -> u64 {
+        self.evictions.iter().filter(|eviction| eviction.first == first).fold(0, |bits, eviction| bits | eviction.pages)
     }
 
-    /// The pages that began to leave with page `first` as bit 0 have arrived, and may be fetched again.
-    pub fn have_left(&mut self, first: u64) {
-        self.leaving.retain(|leaving| leaving.first != first);
+    /// The pages whose eviction began with page `first` as bit 0 have arrived, and may be fetched again.
+    pub fn end_eviction(&mut self, first: u64) {
+        self.evictions.retain(|eviction| eviction.first != first);
     }
 
     fn run(&self, slot: Slot) -> &Run {
@@ -158,19 +159,22 @@ mod tests {
     }
 
     #[test]
-    fn leaving_pages_are_not_brought_back() {
+    fn pages_being_evicted_are_not_fetched() {
         let mut in_flight = InFlight::default();
         let before = in_flight.begin(60, 8);
-        in_flight.leave(64, 0b1011, 5);
+        in_flight.begin_eviction(64, 0b1011, 5);
         let meanwhile = in_flight.begin(65, 8);
         assert_eq!((in_flight.keep(before, 0, 8), in_flight.keep(meanwhile, 0, 8)), (0b0100_1111, 0b1111_1010));
-        assert_eq!((in_flight.leaving(67), in_flight.leaving(66), in_flight.leaving(63)), (Some((5, 3)), None, None));
+        assert_eq!(
+            (in_flight.evicting(67), in_flight.evicting(66), in_flight.evicting(63)),
+            (Some((5, 3)), None, None)
+        );
         in_flight.stay(67);
         in_flight.stay_all(0, 66);
-        assert_eq!((in_flight.leaving(67), in_flight.leaving(64)), (None, None));
-        in_flight.have_left(64);
+        assert_eq!((in_flight.evicting(67), in_flight.evicting(64)), (None, None));
+        in_flight.end_eviction(64);
         let after = in_flight.begin(64, 8);
         assert_eq!((in_flight.keep(before, 0, 8), in_flight.keep(after, 0, 8)), (0b0100_1111, 0xff));
-        assert_eq!(in_flight.leaving(64), None);
+        assert_eq!(in_flight.evicting(64), None);
     }
 }

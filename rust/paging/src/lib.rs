@@ -3,7 +3,7 @@
 //! The crate `weft-pager` reads faults, fetches pages and installs them. This crate decides: what happens to
 //! each fault ([`faults`]), where a page is stored
 //! ([`stripes_and_bands`]), where a window's bytes are mapped ([`mapped_addresses`]), what to fetch ahead
-//! ([`readahead`]), which fetched pages are stale ([`inflight`]), which pages are here ([`residency`]) and which leave
+//! ([`readahead`]), which fetched pages are stale ([`inflight`]), which pages are here ([`residency`]) and which are evicted
 //! first ([`eviction`]), what was written and not yet sent home ([`written_ranges`]), which node owns a page
 //! ([`directory`]) and how pagers agree on that ([`sharing`]), how long it all took ([`statistics`]), in which order pages were touched ([`touch_order`]), how much
 //! of local memory holds compressed pages ([`tier_size`]), where evicted content is ([`slots`], [`sectors`]), and

@@ -59,8 +59,8 @@ impl TierSize {
         }
     }
 
-    /// A fault waited for a page that had left the tier, and that `age` pages had followed since. The tier holds `ratio`
-    /// pages in the memory of one.
+    /// A fault waited for a page that had been evicted from the tier, and that `age` pages had followed since. The tier
+    /// holds `ratio` pages in the memory of one.
     pub fn far_fault(&mut self, age: u64, waited_us: u64, ratio: f64, limit: u64) {
         self.far_return(age, far_us(waited_us) - NEAR_US, ratio, limit);
     }
@@ -109,7 +109,7 @@ mod tests {
         let mut size = TierSize::default();
         let mut states = vec![PageState::Untouched; trace.iter().max().expect("touches") + 1];
         let (mut uncompressed, mut tier) = (VecDeque::new(), BTreeMap::new());
-        let (mut entered, mut left, mut waited) = (0, 0, 0.0);
+        let (mut entered, mut evicted, mut waited) = (0, 0, 0.0);
         for &page in trace {
             match std::mem::replace(&mut states[page], PageState::Uncompressed) {
                 PageState::Uncompressed => continue,
@@ -120,7 +120,7 @@ mod tests {
                     waited += NEAR_US;
                 }
                 PageState::Away(at) => {
-                    size.far_fault(left - at, WAITED_US, RATIO as f64, LIMIT);
+                    size.far_fault(evicted - at, WAITED_US, RATIO as f64, LIMIT);
                     waited += WAITED_US as f64 + FAR_EXTRA_US;
                 }
             }
@@ -128,8 +128,8 @@ mod tests {
             let wanted = fixed.map_or(size, |part| TierSize { part }).pages(LIMIT);
             while uncompressed.len() as u64 + tier.len() as u64 / RATIO > LIMIT {
                 if tier.len() as u64 > wanted * RATIO {
-                    states[tier.pop_first().expect("it is too large").1] = PageState::Away(left);
-                    left += 1;
+                    states[tier.pop_first().expect("it is too large").1] = PageState::Away(evicted);
+                    evicted += 1;
                 } else {
                     let oldest = uncompressed.pop_front().expect("the tier is not all");
                     states[oldest] = PageState::Tier(entered);

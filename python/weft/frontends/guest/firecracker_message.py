@@ -1,7 +1,7 @@
 """The message in which a VMM hands over its guest's memory, as Firecracker sends it when it restores a snapshot.
 
 One `sendmsg` has the parts of the memory as JSON, and the descriptors: [userfaultfd] from Firecracker, and
-[userfaultfd, memfd] from a VMM that lets pages leave.
+[userfaultfd, memfd] from a VMM that lets pages be evicted.
 """
 
 import os

@@ -26,7 +26,7 @@ _EASED_BYTES_MIN = 4 << 20
 _EASED_PART = 16
 _EASED_S = 0.5
 # Version 2 has no group that waits at its limit. The kernel slows a program down at `memory.high`, and kills it a
-# quarter above, which it reaches only if pages leave much too slowly.
+# quarter above, which it reaches only if pages are evicted much too slowly.
 _KILLED_AT = 1.25
 # The kernel's default. With 0, it would swap nothing as long as there are pages of files.
 _SWAPPINESS = 60
@@ -49,7 +49,7 @@ class ControlGroup:
                 # An unlimited pool would grow until it fills the group, and nothing would reach the swap area.
                 self._write("memory.zswap.max", zswap_bytes)
         else:
-            # A group that reaches its limit waits until pages have left.
+            # A group that reaches its limit waits until pages are evicted.
             self._write("memory.oom_control", 1)
             self._write("memory.swappiness", _SWAPPINESS)
 

@@ -1,6 +1,6 @@
 """Finds the machines that lend memory out because their programs have more than fits there.
 
-A region relieves the machine of a program that writes to it and cannot keep all of it. Pages that leave such a program
+A region relieves the machine of a program that writes to it and cannot keep all of it. Its evicted pages
 must leave its machine too: on a lender beside it, they would take up the same memory. Regions that programs only read
 are data sets, which may well be where they are read.
 """

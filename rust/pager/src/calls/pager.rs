@@ -331,34 +331,34 @@ impl Pager {
     }
 
     /// Evicts the whole pages of `offset..offset + len` that are in local memory, and returns the number of bytes that
-    /// left.
+    /// were evicted.
     ///
     /// # Errors
     /// The range is outside the window, or its pages cannot be evicted.
     pub fn forget(&self, offset: u64, len: u64) -> Result<u64, PagerError> {
         let _inside = self.gate.enter()?;
         self.check_range(offset, len)?;
-        let local = self.target.local().ok_or_else(cannot_leave)?;
+        let local = self.target.local().ok_or_else(cannot_evict)?;
         let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
         let (first, end) = (offset.div_ceil(PAGE_BYTES), (offset + len) / PAGE_BYTES);
         self.target.await_installs();
-        let (mut left, mut tries) = (0, 0);
+        let (mut evicted, mut tries) = (0, 0);
         loop {
             if self.target.method() == Some(EvictionMethod::Copy) {
                 weft_sys::reclaim::collect_new_pages();
             }
             let mut blocks = blocks_of(first, end).peekable();
             while blocks.peek().is_some() {
-                left += evictor.evict(&mut || blocks.next(), u64::MAX).map_err(PagerError::system("evict pages"))?;
+                evicted += evictor.evict(&mut || blocks.next(), u64::MAX).map_err(PagerError::system("evict pages"))?;
             }
-            left += evictor.release_range(local, first, end);
+            evicted += evictor.release_range(local, first, end);
             tries += 1;
             // Reclaim passes over a page that is in use for a moment.
             let may_be_passing = self.target.method() == Some(EvictionMethod::Copy)
                 && tries < RECLAIM_TRIES
                 && blocks_of(first, end).any(|(block, pages)| self.target.share().bits(block) & pages != 0);
-            if left == end - first || !may_be_passing && !evictor.await_capacity() {
-                return Ok(left * PAGE_BYTES);
+            if evicted == end - first || !may_be_passing && !evictor.await_capacity() {
+                return Ok(evicted * PAGE_BYTES);
             }
         }
     }
@@ -376,12 +376,12 @@ impl Pager {
     /// Changes how much of the window may be in local memory.
     ///
     /// # Errors
-    /// The budget is too small, or pages of this window cannot leave.
+    /// The budget is too small, or pages of this window cannot be evicted.
     pub fn set_local(&self, budget: LocalBudget) -> Result<(), PagerError> {
         let _inside = self.gate.enter()?;
         match self.target.local() {
             Some(local) => local.set_wanted(self.target.share(), self.target.pages(), budget),
-            None => Err(cannot_leave()),
+            None => Err(cannot_evict()),
         }
     }
 
@@ -462,7 +462,7 @@ impl Pager {
     }
 }
 
-fn cannot_leave() -> PagerError {
+fn cannot_evict() -> PagerError {
     PagerError::NotSupported { detail: "pages of this window cannot be evicted".to_owned() }
 }
 

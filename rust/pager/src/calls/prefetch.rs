@@ -1,7 +1,7 @@
 //! Fetches a range before it is touched, with many batches in flight over all home nodes at once.
 //!
-//! Pages are copied in, 64 at a time. Moving them in would need pages to receive into, which only windows from which others
-//! leave have.
+//! Pages are copied in, 64 at a time. Moving them in would need pages to receive into, which only windows that evict
+//! pages have.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -75,7 +75,7 @@ impl Pager {
         Ok(())
     }
 
-    /// Brings back the pages of `first..end` that are in the compressed tier.
+    /// Restores the pages of `first..end` that are in the compressed tier.
     fn restore(&self, first: u64, end: u64, deadline: Instant) -> Result<(), PagerError> {
         let Some(local) = self.target.local() else { return Ok(()) };
         let mut restorer = None;

@@ -3,9 +3,9 @@
 //! A failed touch can only raise SIGBUS; these calls return an error if a page cannot be fetched. They run on the caller's
 //! thread, on channels that are kept between calls.
 //!
-//! * What if a page leaves again before the call touches it? It faults like any other. If its home node is gone by then,
-//!   the process gets SIGBUS. Reading through [`OwnMemory`](weft_sys::memory::OwnMemory) would return an error, but it
-//!   cannot fetch missing pages where the kernel reports only faults of the program's own code.
+//! * What if a page is evicted again before the call touches it? It faults like any other. If its home node is gone by
+//!   then, the process gets SIGBUS. Reading through [`OwnMemory`](weft_sys::memory::OwnMemory) would return an error, but
+//!   it cannot fetch missing pages where the kernel reports only faults of the program's own code.
 
 use std::time::Instant;
 

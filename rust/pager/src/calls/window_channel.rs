@@ -51,7 +51,7 @@ impl Pager {
                     decompress_own(copied.bytes, &mut content);
                     page_of(index).copy_from(&content);
                     compressed |= 1 << index;
-                } else if self.target.share().has(page) || in_flight.leaving(page).is_some() {
+                } else if self.target.share().has(page) || in_flight.evicting(page).is_some() {
                     mapped |= 1 << index;
                 }
             }

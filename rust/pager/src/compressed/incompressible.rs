@@ -51,10 +51,10 @@ impl Incompressible {
         }
     }
 
-    /// Forgets all of them if they `can_leave` now, or are due for another try.
-    pub fn expire(&mut self, can_leave: bool, now: Instant) {
+    /// Forgets all of them if the pager `can_evict` them now, or are due for another try.
+    pub fn expire(&mut self, can_evict: bool, now: Instant) {
         let kept = KEPT_MIN + Duration::from_micros(self.count * KEPT_PER_PAGE_US);
-        if self.since.is_some_and(|since| can_leave || now > since + kept) {
+        if self.since.is_some_and(|since| can_evict || now > since + kept) {
             *self = Self::default();
         }
     }

@@ -10,9 +10,9 @@ const CHUNK_PAGES: u64 = 32_768;
 pub(super) struct Record {
     /// Where the page is in the tier, if it is.
     pub entry: Option<Entry>,
-    /// For a page that is in the tier or `has_passed` it by, how many had left the window before it. For one that left the tier
-    /// for a lender, how many had done so before it; 0 if it never did. Both wrap around, which at worst misleads the tier's
-    /// size for one fault.
+    /// For a page that is in the tier or `has_passed` it by, how many had been evicted from the window before it. For one that
+    /// was evicted from the tier for a lender, how many had been before it; 0 if it never was. Both wrap around, which at
+    /// worst misleads the tier's size for one fault.
     pub stamp: u32,
     pub has_passed: bool,
 }

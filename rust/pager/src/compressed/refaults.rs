@@ -1,21 +1,21 @@
-//! Keeps pages in the window that were needed again soon after they had left.
+//! Keeps pages in the window that were needed again soon after they had been evicted.
 //!
-//! The pager sees no reads of pages that are here, so the index of a database would leave as often as its values do. But a
-//! page that is in use comes back soon: few others have left since. That number is the *refault distance* of Linux
+//! The pager sees no reads of pages that are here, so the index of a database would be evicted as often as its values. But a
+//! page that is in use refaults soon: few others have been evicted since. That number is the *refault distance* of Linux
 //! (`mm/workingset.c`). Such a page stays for a while, and then has to show again that it is in use.
 //!
-//! Under uniform access, pages come back soon by chance. Keeping those saves no fault, and leaves the other pages scattered
+//! Under uniform access, pages refault soon by chance. Keeping those saves no fault, and leaves the other pages scattered
 //! over many blocks, each of which costs system calls and TLB flushes to evict. So pages stay only while a short distance
 //! predicts another.
 //!
-//! All times count pages that left the window.
+//! All times count pages that were evicted from the window.
 
 use std::collections::BTreeMap;
 
 use weft_paging::residency::BLOCK_PAGES;
 
-/// A page is in use if fewer than this part of the uncompressed pages left after it. With all of them, a sort waits half as often
-/// again, because pages stay that came back by chance.
+/// A page is in use if fewer than this part of the uncompressed pages were evicted after it. With all of them, a sort waits half
+/// as often again, because pages stay that refaulted by chance.
 const SOON_PART: u64 = 4;
 /// A generation lasts until the uncompressed pages have been replaced so many times, and a page stays for one or two generations.
 /// With 12, Redis gains nothing more, and a sort keeps what it is done with.
@@ -31,7 +31,7 @@ const PREDICTIVE_MARGIN: f64 = 0.05;
 /// This rate suffices in any case: if only the hot pages fault, there are no others to compare them with.
 const PREDICTIVE_RATE: f64 = 0.6;
 
-/// Whether a page that came back soon is more likely than others to do so again.
+/// Whether a page that refaulted soon is more likely than others to do so again.
 struct Predictor {
     /// The pages whose last distance was short, by block.
     were_soon: BTreeMap<u32, u64>,
@@ -59,7 +59,7 @@ impl Predictor {
     }
 }
 
-/// Pages that came back in one period, by block.
+/// Pages that refaulted in one period, by block.
 #[derive(Default)]
 struct Generation {
     blocks: BTreeMap<u32, u64>,
@@ -103,7 +103,7 @@ impl Refaults {
         self.newer.pages + self.older.pages > uncompressed_pages / 2
     }
 
-    /// Lets all pages leave again. Returns whether any had to stay.
+    /// Lets all pages be evicted again. Returns whether any had to stay.
     pub fn clear(&mut self) -> bool {
         std::mem::take(&mut self.newer).pages + std::mem::take(&mut self.older).pages > 0
     }
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_that_came_back_soon_stays_for_two_generations_at_most() {
+    fn page_that_refaulted_soon_stays_for_two_generations_at_most() {
         let mut refaults = Refaults::default();
         refaults.note(65, 10, 100);
         refaults.note(66, 90, 100);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn some_pages_can_always_leave() {
+    fn some_pages_can_always_be_evicted() {
         let mut refaults = Refaults::default();
         (0..64).for_each(|page| refaults.note(page, 0, 35));
         assert_eq!(refaults.staying(0, 0, 35).count_ones(), 30);

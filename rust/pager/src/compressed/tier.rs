@@ -56,9 +56,9 @@ pub(crate) struct Tier {
     /// The pages that their lenders do not have, by block, and their number.
     changed: BTreeMap<u32, u64>,
     changed_count: u64,
-    /// How many pages have left the window, and how many have left the tier for their lenders, plus 1.
+    /// How many pages have been evicted from the window, and how many have been evicted from the tier to their lenders, plus 1.
     entered: u32,
-    left: u32,
+    evicted: u32,
     sending: Vec<Sending>,
     /// Whether a flush is under way, so that changed pages may not enter.
     is_flushing: bool,
@@ -86,7 +86,7 @@ impl Tier {
             changed: BTreeMap::new(),
             changed_count: 0,
             entered: 1,
-            left: 1,
+            evicted: 1,
             sending: Vec::new(),
             is_flushing: false,
             size: TierSize::default(),
@@ -216,7 +216,7 @@ impl Tier {
         inserted
     }
 
-    /// Pages of a block have left the window. Those that did not enter go straight to their lenders.
+    /// Pages of a block have been evicted from the window. Those that did not enter go straight to their lenders.
     pub fn note_passed(&mut self, block: u32, pages: u64) {
         let passed = pages & !self.bits(first_of(block), BLOCK_PAGES as u32);
         for index in bits_of(passed) {
@@ -239,17 +239,17 @@ impl Tier {
                 self.policy.note_thrashing(clock::now());
             }
         }
-        // The record of a remote page stays: its fault is noted next, and needs to know when it left.
+        // The record of a remote page stays: its fault is noted next, and needs to know when it was evicted.
         (first..end.min(self.records.end())).for_each(|page| self.remove(page));
     }
 
     /// Grows for `pages` that return together over a slow link. On a fast one, such pages bypass the tier, and say nothing about its
-    /// size. The first stands for all: neighbours mostly left together.
+    /// size. The first stands for all: neighbours were mostly evicted together.
     fn note_readahead(&mut self, first: u64, pages: u64, limit: u64) {
         if let Record { entry: None, stamp: stamp @ 1.., has_passed: false } = self.records.get(first)
             && self.policy.is_link_slow()
         {
-            let age = self.left.wrapping_sub(stamp).into();
+            let age = self.evicted.wrapping_sub(stamp).into();
             self.size.far_return(age, pages as f64 * SLOW_PAGE_US, self.ratio(), limit);
         }
     }
@@ -285,7 +285,7 @@ impl Tier {
         budget.set_crowded(self.refaults.is_crowded(budget.limit().saturating_sub(pages)));
     }
 
-    /// A fault is about to bring a page back.
+    /// A fault is about to restore a page.
     pub fn note_near_fault(&mut self, page: u64, limit: u64) {
         if self.has(page) {
             let distance = self.entered.wrapping_sub(self.records.get(page).stamp).into();
@@ -313,7 +313,7 @@ impl Tier {
             }
             self.refaults.note(page, distance, limit.saturating_sub(self.charged));
         } else {
-            self.size.far_fault(self.left.wrapping_sub(stamp).into(), waited_us, self.ratio(), limit);
+            self.size.far_fault(self.evicted.wrapping_sub(stamp).into(), waited_us, self.ratio(), limit);
             self.refaults.note(page, u64::MAX, limit.saturating_sub(self.charged));
         }
     }
@@ -323,7 +323,7 @@ impl Tier {
         self.refaults.staying(block, self.entered, limit.saturating_sub(self.charged))
     }
 
-    /// Lets pages that are in use leave again. Returns whether there were any.
+    /// Lets pages that are in use be evicted again. Returns whether there were any.
     pub fn forget_use(&mut self) -> bool {
         self.refaults.clear()
     }
@@ -405,9 +405,9 @@ impl Tier {
         let unchanged = pages & !changed & self.bits(first_of(block), BLOCK_PAGES as u32);
         for page in bits_of(unchanged).map(|index| first_of(block) + u64::from(index)) {
             self.remove(page);
-            self.records.set(page, Record { stamp: self.left, ..Record::default() });
+            self.records.set(page, Record { stamp: self.evicted, ..Record::default() });
         }
-        self.left = self.left.wrapping_add(unchanged.count_ones());
+        self.evicted = self.evicted.wrapping_add(unchanged.count_ones());
         unchanged.count_ones().into()
     }
 

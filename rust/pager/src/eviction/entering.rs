@@ -1,4 +1,4 @@
-//! Compresses pages that leave the window, and puts them into the tier.
+//! Compresses pages that are evicted from the window, and puts them into the tier.
 
 use std::sync::Arc;
 
@@ -85,9 +85,9 @@ impl Compression {
         // A fault finds each page either in staging or in the tier.
         let window = target.addresses();
         let mut in_flight = target.in_flight();
-        let leaving = bits_of(compressed).filter(|index| in_flight.leaving(first + u64::from(*index)).is_some());
-        let leaving = leaving.fold(0, |bits, index| bits | 1 << index);
-        let (wanted, entered) = enter_tier(target, (block, leaving), &self.compressor, changed);
+        let evicting = bits_of(compressed).filter(|index| in_flight.evicting(first + u64::from(*index)).is_some());
+        let evicting = evicting.fold(0, |bits, index| bits | 1 << index);
+        let (wanted, entered) = enter_tier(target, (block, evicting), &self.compressor, changed);
         let done = compressed & !wanted | entered;
         for (index, count) in runs_of(done) {
             in_flight.stay_all(first + u64::from(index), first + u64::from(index + count));
@@ -110,7 +110,7 @@ impl Compression {
     }
 }
 
-/// Pages of a block that have left the window.
+/// Pages of a block that have been evicted from the window.
 #[derive(Clone, Copy)]
 pub(crate) struct Staged {
     pub block: u32,

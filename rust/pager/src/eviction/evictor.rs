@@ -1,7 +1,7 @@
 //! The evictor: a thread that sends pages home before the budget of local memory is used up.
 //!
 //! The awkward questions:
-//! * What if a thread writes to a page while it leaves? The page leaves the window in one step (see
+//! * What if a thread writes to a page while it is being evicted? The page is removed from the window in one step (see
 //!   [`crate::residency::removal`]). A write before that step is sent home with the page; a write after it
 //!   faults.
 //! * What if the page is touched again before its home node has it? The fault thread copies it back from staging.
@@ -11,13 +11,13 @@
 //!   they arrived ([`crate::residency::lender_checksums`]). For the others, one is taken while the kernel counts them as
 //!   unwritten. That alone does not prove it, because moving a page drops its mark, so a write between the check and
 //!   the move would be missed.
-//! * What if that page is due to leave again at once? Not before its write has ended: a page is in staging once.
+//! * What if that page is due to be evicted again at once? Not before its write has ended: a page is in staging once.
 //! * What if a flush sends the same page? Both send under one lock, so a page's writes reach its home in order.
 //! * Where do changed pages of a private window go? See [`crate::private_pages`].
 //! * What if a home node refuses its pages? They go back into the window, and the program may exceed its budget until
-//!   some can leave, up to what the machine can spare ([`crate::eviction::overflow`]). With an
+//!   some can be evicted, up to what the machine can spare ([`crate::eviction::overflow`]). With an
 //!   [outage timeout](crate::Options::outage_timeout), it first waits for a home node that is only unreachable.
-//! * What if the program drops a page that is leaving? Its next touch fetches whatever its home node has.
+//! * What if the program drops a page that is being evicted? Its next touch fetches whatever its home node has.
 //! * Which pages are compressed instead of sent? See [`crate::compressed`].
 
 use std::cell::{Cell, RefCell};
@@ -50,16 +50,16 @@ use crate::window::local_memory::{Exempt, LocalMemory};
 use crate::window::window_state::WindowState;
 use crate::window::write_back::Outgoing;
 
-/// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot leave.
+/// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot be evicted.
 pub(crate) type SharedSink = Arc<Mutex<Option<Sink>>>;
 
-/// Names the next block to evict, with the pages that may leave.
+/// Names the next block to evict, with the pages that may be evicted.
 pub(crate) type Victims<'a> = &'a mut dyn FnMut() -> Option<(u32, u64)>;
 
-/// How long it waits before it tries again when no page could leave.
+/// How long it waits before it tries again when no page could be evicted.
 const RETRY: Duration = Duration::from_millis(50);
-/// How long rounds may evict nothing before the budget is lifted. A round looks at few blocks, and the next ones may be able to
-/// leave.
+/// How long rounds may evict nothing before the budget is lifted. A round looks at few blocks, and the next ones may be
+/// evictable.
 const STUCK_AFTER: Duration = Duration::from_millis(20);
 /// Most batches in a round, after which a flush gets its turn.
 pub(super) const BATCHES_MAX: u64 = 8;
@@ -153,12 +153,12 @@ impl Evictor {
                     .announcer()
                     .warn(&format!("pages cannot be evicted ({error}); more will stay in local memory"));
             }
-            let left = evicted.unwrap_or(0);
+            let evicted_pages = evicted.unwrap_or(0);
             let has_progressed = wanted == 0 || has_released || has_repacked || self.pages_tried(local) > tried;
             if has_progressed
-                || left == 0 && local.tier().is_some_and(|mut tier| tier.forget_use())
-                || left < wanted && (self.await_capacity() || !had_capacity && self.has_capacity())
-                || left > 0
+                || evicted_pages == 0 && local.tier().is_some_and(|mut tier| tier.forget_use())
+                || evicted_pages < wanted && (self.await_capacity() || !had_capacity && self.has_capacity())
+                || evicted_pages > 0
             {
                 local.budget.enforce();
                 fruitless_since = None;
@@ -185,11 +185,11 @@ impl Evictor {
         local.before_flush(|| self.sink.lock_unpoisoned()).as_ref().is_some_and(|sink| sink.takes_pages())
     }
 
-    /// Evicts about `pages_wanted` pages of the blocks that `next` names, each with the pages that may leave. Returns how
-    /// many left.
+    /// Evicts about `pages_wanted` pages of the blocks that `next` names, each with the pages that may be evicted. Returns how
+    /// many were evicted.
     ///
     /// # Errors
-    /// The kernel's; nothing can leave any more.
+    /// The kernel's; nothing can be evicted any more.
     pub fn evict(&self, next: Victims<'_>, pages_wanted: u64) -> io::Result<u64> {
         let local = self.target.local().expect("only windows with local memory evict");
         match &local.staging {
@@ -215,7 +215,7 @@ impl Evictor {
         }
     }
 
-    /// If changed pages had to stay for want of capacity, waits for it a moment. Returns whether they may leave now.
+    /// If changed pages had to stay for want of capacity, waits for it a moment. Returns whether they may be evicted now.
     pub fn await_capacity(&self) -> bool {
         self.sink.lock_unpoisoned().as_ref().is_some_and(|sink| sink.await_capacity())
     }

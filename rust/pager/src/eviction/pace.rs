@@ -1,7 +1,7 @@
 //! How much is sent home at a time: what the connections carry in a tenth of a second.
 //!
-//! Nothing else can leave meanwhile, and the capacity of these pages is not free yet. So this is how long a fault may wait
-//! behind them.
+//! Nothing else can be evicted meanwhile, and the capacity of these pages is not free yet. So this is how long a fault may
+//! wait behind them.
 
 use std::time::Duration;
 

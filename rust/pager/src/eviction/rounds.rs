@@ -28,7 +28,7 @@ use crate::private_pages::sink::Sink;
 use crate::residency::pages_in_transit::{STAGED_BLOCKS, Staging};
 use crate::window::local_memory::LocalMemory;
 
-/// Blocks looked at for one batch, so that blocks that cannot leave do not keep the sink from a flush.
+/// Blocks looked at for one batch, so that blocks that cannot be evicted do not keep the sink from a flush.
 const BLOCKS_MAX: usize = 4 * STAGED_BLOCKS;
 const BATCH_PAGES: u64 = STAGED_BLOCKS as u64 * BLOCK_PAGES;
 
@@ -54,13 +54,13 @@ struct Round<'a> {
 /// Blocks that are written back together.
 #[derive(Default)]
 struct Batch {
-    leaving: Vec<Staged>,
+    evicting: Vec<Staged>,
     /// How many pages of the budget they take.
     pages: u64,
 }
 
 impl Evictor {
-    /// Evicts about `pages_wanted` pages of a writable window, and returns how many left.
+    /// Evicts about `pages_wanted` pages of a writable window, and returns how many were evicted.
     pub(super) fn send_some(
         &self,
         local: &LocalMemory,
@@ -75,7 +75,7 @@ impl Evictor {
         for _ in 0..(capacity / BATCH_PAGES).clamp(1, BATCHES_MAX) {
             let (before, mut batch) = (round.taken, Batch::default());
             let wanted = (pages_wanted - before).min(self.pace.get().bytes() / PAGE_BYTES);
-            // What left the window before an error still has to arrive.
+            // What was evicted before an error still has to arrive.
             result = self.take_batch(&mut round, next, wanted, &written, &mut batch);
             self.store_compressed(&mut round, &mut batch);
             let is_refused = self.end_batch(&mut round, &written, &mut sink);
@@ -86,7 +86,7 @@ impl Evictor {
             }
             let is_last = round.taken - before < wanted || round.taken >= pages_wanted || clock::since(began) > AIM;
             if round.sends {
-                self.begin_write(staging, &written.leaving, &mut sink, !is_last);
+                self.begin_write(staging, &written.evicting, &mut sink, !is_last);
             }
             if is_last || result.is_err() {
                 break;
@@ -98,8 +98,8 @@ impl Evictor {
         result.map(|()| round.evicted)
     }
 
-    /// Takes blocks out of the window until about `pages_wanted` pages have left it. Those that are to enter the tier are
-    /// posted to the compressors, and the others join the `batch`.
+    /// Takes blocks out of the window until about `pages_wanted` pages have been evicted. Those that are to enter the
+    /// tier are posted to the compressors, and the others join the `batch`.
     fn take_batch(
         &self,
         round: &mut Round<'_>,
@@ -111,13 +111,13 @@ impl Evictor {
         let local = round.local;
         // Whether writes are tracked. Those through a pin are not. A page that is pinned later counts as written.
         let tracked = LazyCell::new(|| !pins::any());
-        let mut staged: Vec<u32> = written.leaving.iter().map(|each| each.block).collect();
+        let mut staged: Vec<u32> = written.evicting.iter().map(|each| each.block).collect();
         let (staged_max, taken_max) = (staged.len() + STAGED_BLOCKS, round.taken + pages_wanted);
         let (mut blocks, mut compressing) = (0, 0);
         while blocks < BLOCKS_MAX && staged.len() < staged_max && round.taken < taken_max {
             let Some((block, allowed)) = next() else { break };
             if staged.contains(&block) {
-                // A page that was touched again would leave with newer content than it left with before.
+                // A page that was touched again would be evicted with newer content than before.
                 round.later.push(block);
                 continue;
             }
@@ -138,31 +138,31 @@ impl Evictor {
             let fits = self.tier_has_capacity(local, compressing);
             let takes_changes = round.sends || round.compresses_changes && fits;
             // The policy has forgotten the block, and the cause of a failure may pass.
-            let left =
+            let removed =
                 self.take_out(local, round.staging, &victim, takes_changes).inspect_err(|_| round.later.push(block))?;
             if round.retries && self.target.share().bits(block) != 0 {
                 // Some pages are pinned for now, have just arrived, or wait for capacity.
                 round.later.push(block);
             }
-            if takes_changes && left.pages != 0 {
-                local.policy.lock_unpoisoned().evicted(block, left.changed != 0);
+            if takes_changes && removed.pages != 0 {
+                local.policy.lock_unpoisoned().evicted(block, removed.changed != 0);
             }
-            round.taken += u64::from(left.pages.count_ones());
+            round.taken += u64::from(removed.pages.count_ones());
             staged.push(block);
-            let pages = if round.compresses_changes { left.pages } else { left.pages & !left.changed };
-            let capacity = if pages & left.changed == 0 { RemoteCapacity::Ample } else { round.capacity };
+            let pages = if round.compresses_changes { removed.pages } else { removed.pages & !removed.changed };
+            let capacity = if pages & removed.changed == 0 { RemoteCapacity::Ample } else { round.capacity };
             let admission = local.tier().filter(|_| fits && pages != 0).and_then(|mut tier| tier.admit(capacity));
             if let Some(admission) = admission {
                 let compressor = self.spare_compressors.borrow_mut().pop().unwrap_or_default();
                 let staging = Arc::clone(round.staging);
-                self.compressors.post(Compression { compressor, staging, from: left, pages, admission });
+                self.compressors.post(Compression { compressor, staging, from: removed, pages, admission });
                 if compressing > 0 {
                     self.compressors.wake();
                 }
                 compressing += u64::from(pages.count_ones());
             } else {
-                self.note_passed(local, block, left.pages);
-                batch.add(left);
+                self.note_passed(local, block, removed.pages);
+                batch.add(removed);
             }
         }
         Ok(())
@@ -173,19 +173,19 @@ impl Evictor {
         let local = round.local;
         while let Some(compression) = self.compressors.collect() {
             let kept = compression.store(&self.target, local);
-            let mut left = compression.from;
+            let mut removed = compression.from;
             self.spare_compressors.borrow_mut().push(compression.compressor);
-            left.changed &= !kept;
+            removed.changed &= !kept;
             if let Some(mut tier) = local.tier().filter(|_| !round.sends) {
-                tier.incompressible().add(left.block, left.changed, clock::now());
+                tier.incompressible().add(removed.block, removed.changed, clock::now());
             }
             local.charge_tier();
-            self.note_passed(local, left.block, left.pages & !kept);
-            if kept == left.pages {
+            self.note_passed(local, removed.block, removed.pages & !kept);
+            if kept == removed.pages {
                 // Nothing is left to send, so faults need not wait for the end of the batch.
-                self.release_staged(round, &[(left, 0)], kept.count_ones().into());
+                self.release_staged(round, &[(removed, 0)], kept.count_ones().into());
             } else {
-                batch.add(left);
+                batch.add(removed);
             }
         }
     }
@@ -193,11 +193,11 @@ impl Evictor {
     /// Waits for the write of a batch, puts back the pages that did not arrive, and frees the others. Returns whether a
     /// lender refused any.
     fn end_batch(&self, round: &mut Round<'_>, batch: &Batch, sink: &mut Option<Sink>) -> bool {
-        let (refused, has_failed) = self.end_write(round.local, &batch.leaving, sink);
-        let blocks: Vec<_> = batch.leaving.iter().copied().zip(refused).collect();
-        for (left, pages) in blocks.iter().filter(|(_, pages)| *pages != 0) {
-            self.put_back(round.staging, left, *pages);
-            round.later.push(left.block);
+        let (refused, has_failed) = self.end_write(round.local, &batch.evicting, sink);
+        let blocks: Vec<_> = batch.evicting.iter().copied().zip(refused).collect();
+        for (removed, pages) in blocks.iter().filter(|(_, pages)| *pages != 0) {
+            self.put_back(round.staging, removed, *pages);
+            round.later.push(removed.block);
         }
         self.release_staged(round, &blocks, batch.pages);
         has_failed
@@ -205,11 +205,11 @@ impl Evictor {
 
     /// Frees the staging memory of blocks, each given with its pages that went back, and their `pages` of the budget.
     fn release_staged(&self, round: &mut Round<'_>, blocks: &[(Staged, u64)], pages: u64) {
-        for (left, _) in blocks {
+        for (removed, _) in blocks {
             // No thread copies from staging once the pages count as arrived.
-            self.target.in_flight().have_left(first_of(left.block));
+            self.target.in_flight().end_eviction(first_of(removed.block));
         }
-        let slots = blocks.iter().fold(0, |slots, (left, _)| slots | 1 << left.slot);
+        let slots = blocks.iter().fold(0, |slots, (removed, _)| slots | 1 << removed.slot);
         // A slot that cannot be emptied is not used again, and eviction fails once none is left.
         let _ = round.staging.recycle(slots, round.local.budget.limit());
         round.local.budget.give_back(pages);
@@ -246,8 +246,8 @@ impl<'a> Round<'a> {
 }
 
 impl Batch {
-    fn add(&mut self, left: Staged) {
-        self.pages += u64::from(left.pages.count_ones());
-        self.leaving.push(left);
+    fn add(&mut self, removed: Staged) {
+        self.pages += u64::from(removed.pages.count_ones());
+        self.evicting.push(removed);
     }
 }

@@ -24,15 +24,15 @@ impl Evictor {
     pub(super) fn begin_write(
         &self,
         staging: &Staging,
-        leaving: &[Staged],
+        evicting: &[Staged],
         sink: &mut Option<Sink>,
         in_background: bool,
     ) {
         let mut writes = Vec::new();
         // While this is held, the program drops no page. Those that it has dropped already are not written.
         let window = self.target.addresses();
-        for each in leaving {
-            for (index, count) in runs_of(each.changed & self.target.in_flight().leaving_from(first_of(each.block))) {
+        for each in evicting {
+            for (index, count) in runs_of(each.changed & self.target.in_flight().evicting_from(first_of(each.block))) {
                 let page = u64::from(each.block) * BLOCK_PAGES + u64::from(index);
                 writes.push((page * PAGE_BYTES, staging.pages(each.slot, index, count)));
             }
@@ -55,10 +55,10 @@ impl Evictor {
     pub(super) fn end_write(
         &self,
         local: &LocalMemory,
-        leaving: &[Staged],
+        evicting: &[Staged],
         sink: &mut Option<Sink>,
     ) -> (Vec<u64>, bool) {
-        let mut refused: Vec<u64> = leaving.iter().map(|each| each.changed).collect();
+        let mut refused: Vec<u64> = evicting.iter().map(|each| each.changed).collect();
         let Some(Write { sink: returned, writes, errors, took, .. }) = self.writer.collect() else {
             return (refused, false);
         };
@@ -73,7 +73,7 @@ impl Evictor {
             pinned_writes.forget(first, end);
             for (block, bits) in blocks_of(first, end) {
                 local.unflushed.add(block, bits);
-                let index = leaving.iter().position(|each| each.block == block).expect("it was sent");
+                let index = evicting.iter().position(|each| each.block == block).expect("it was sent");
                 refused[index] &= !bits;
             }
         }

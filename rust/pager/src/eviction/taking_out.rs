@@ -17,7 +17,7 @@ use crate::residency::protected_pages::ProtectedPages;
 use crate::window::backend::Backend;
 use crate::window::local_memory::LocalMemory;
 
-/// Pages of a block that may leave.
+/// Pages of a block that may be evicted.
 pub(super) struct Victim {
     pub block: u32,
     pub pages: u64,
@@ -29,7 +29,7 @@ pub(super) struct Victim {
 }
 
 impl Evictor {
-    /// Moves the pages of a block out of the window. Unless it `sends` changed pages, only unchanged ones leave.
+    /// Moves the pages of a block out of the window. Unless it `sends` changed pages, only unchanged ones are evicted.
     pub(super) fn take_out(
         &self,
         local: &LocalMemory,
@@ -72,19 +72,19 @@ impl Evictor {
         let was_zero = |index: &u32| sums[*index as usize] == staging.zeros_checksum;
         let filled = bits_of(changed).filter(was_zero).fold(0, |bits, index| bits | 1 << index);
         let watched = moved & (known | unwritten) & !filled;
-        local.forecast.left(block, watched.count_ones(), (changed & watched).count_ones());
+        local.forecast.evicted(block, watched.count_ones(), (changed & watched).count_ones());
         Ok(Staged { block, slot, pages: moved, changed })
     }
 
-    /// Takes `pages` of a block to an empty slot, as far as `may_leave` still names them once the window is locked. Returns
-    /// those that have left. The slot is freed if that fails.
+    /// Takes `pages` of a block to an empty slot, as far as `evictable` still names them once the window is locked. Returns
+    /// those that have been evicted. The slot is freed if that fails.
     fn take_to(
         &self,
         staging: &Staging,
         slot: usize,
         block: u32,
         pages: u64,
-        mut may_leave: impl FnMut(&Window) -> io::Result<u64>,
+        mut evictable: impl FnMut(&Window) -> io::Result<u64>,
     ) -> io::Result<u64> {
         if let Backend::Signals(memory) = self.target.backend() {
             let taken = self.take_protected(memory, staging, slot, block, pages);
@@ -99,7 +99,7 @@ impl Evictor {
         let mut moved = 0;
         let result = parts.into_iter().try_for_each(|part| {
             staging.prepare(part, self.target.pagemap());
-            self.take_part(staging, slot, block, part, &mut may_leave).map(|taken| moved |= taken)
+            self.take_part(staging, slot, block, part, &mut evictable).map(|taken| moved |= taken)
         });
         // If this fails, a write here is not refused any more. The pages that were taken must go on.
         unlocked.into_iter().for_each(|span| drop(span.make_read_only()));
@@ -122,7 +122,7 @@ impl Evictor {
         let Some(part) = parts_of(&window, block, pages & target.share().bits(block)).pop() else { return Ok(0) };
         let mut in_flight = target.in_flight();
         let taken = memory.take(part, staging.pages(slot, 0, BLOCK_PAGES as u32))?;
-        in_flight.leave(first_of(block), taken, slot);
+        in_flight.begin_eviction(first_of(block), taken, slot);
         target.share().remove(block, taken);
         Ok(taken)
     }
@@ -133,12 +133,12 @@ impl Evictor {
         slot: usize,
         block: u32,
         part: Pages,
-        may_leave: &mut impl FnMut(&Window) -> io::Result<u64>,
+        evictable: &mut impl FnMut(&Window) -> io::Result<u64>,
     ) -> io::Result<u64> {
         // No page may be installed between these steps, so the window is locked against it.
         let (target, mut window) = (&self.target, self.target.settled(|| self.target.addresses_mut()));
         // The program may have moved or dropped some since they were chosen. The kernel is about to remove dropped ones.
-        let wanted = part.bits & may_leave(&window)? & target.share().bits(block);
+        let wanted = part.bits & evictable(&window)? & target.share().bits(block);
         let now = parts_of(&window, block, wanted).into_iter().find(|now| now.base == part.base);
         let mut in_flight = target.in_flight();
         let (uffd, ranges) = (target.uffd(), part.ranges());
@@ -149,7 +149,7 @@ impl Evictor {
         let is_reported = target.method() == Some(EvictionMethod::Copy);
         let (taken, messages) = if is_reported { target.collector().during(take) } else { (take(), Vec::new()) };
         let Taken { pages, reported } = taken.as_ref().copied().unwrap_or_default();
-        in_flight.leave(first_of(block), pages, slot);
+        in_flight.begin_eviction(first_of(block), pages, slot);
         target.share().remove(block, pages);
         drop(in_flight);
         target.handle_messages(&mut window, part.with(reported).subtract_from(messages));
@@ -217,7 +217,7 @@ impl Evictor {
         let (slot, first) = (staging.slot()?, u64::from(block) * BLOCK_PAGES);
         let moved = self.take_to(staging, slot, block, pages, |_| Ok(pages))?;
         self.put_back(staging, &Staged { block, slot, pages: moved, changed: 0 }, moved);
-        self.target.in_flight().have_left(first);
+        self.target.in_flight().end_eviction(first);
         if let Some(local) = self.target.local() {
             local.budget.give_back(u64::from(moved.count_ones()));
         }
@@ -235,7 +235,7 @@ impl Evictor {
                 let window = self.target.addresses();
                 let mut in_flight = self.target.in_flight();
                 // Dropped or unmapped by the program, or copied back by a fault since.
-                let (Some(_), Some((address, _))) = (in_flight.leaving(page), window.address_of(page * PAGE_BYTES))
+                let (Some(_), Some((address, _))) = (in_flight.evicting(page), window.address_of(page * PAGE_BYTES))
                 else {
                     break;
                 };

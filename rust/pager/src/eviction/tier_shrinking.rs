@@ -24,7 +24,7 @@ const WRITE_BACK_PAUSE: Duration = Duration::from_secs(1);
 
 impl Evictor {
     /// Sends about `pages_max` of the oldest compressed pages home, if the tier is larger than it should be. Returns how many
-    /// left.
+    /// were evicted.
     pub(super) fn shrink_tier(&self, local: &LocalMemory, pages_max: u64) -> u64 {
         let excess = local.tier().map_or(0, |tier| tier.excess(local.budget.limit()));
         if excess == 0 || self.refused_at.get().is_some_and(|refused| clock::since(refused) < WRITE_BACK_PAUSE) {
@@ -32,9 +32,9 @@ impl Evictor {
         }
         let mut sink = local.before_flush(|| self.sink.lock_unpoisoned());
         let sink = sink.as_mut().filter(|sink| sink.takes_pages());
-        let can_leave = |tier: &MutexGuard<'_, Tier>| sink.is_some() || tier.changed_pages() < tier.pages();
+        let can_evict = |tier: &MutexGuard<'_, Tier>| sink.is_some() || tier.changed_pages() < tier.pages();
         let oldest =
-            local.tier().filter(can_leave).map(|mut tier| tier.oldest(excess, pages_max.min(WRITTEN_PAGES_MAX)));
+            local.tier().filter(can_evict).map(|mut tier| tier.oldest(excess, pages_max.min(WRITTEN_PAGES_MAX)));
         self.release(local, &oldest.unwrap_or_default(), sink)
     }
 
@@ -55,7 +55,7 @@ impl Evictor {
             })
     }
 
-    /// Sends the compressed pages of `first..end` home, and returns how many left.
+    /// Sends the compressed pages of `first..end` home, and returns how many were evicted.
     pub fn release_range(&self, local: &LocalMemory, first: u64, end: u64) -> u64 {
         let blocks: Vec<_> = blocks_of(first, end).filter(|_| local.compressed.is_some()).collect();
         let release = |blocks| {
@@ -64,7 +64,7 @@ impl Evictor {
         blocks.chunks(STAGED_BLOCKS).map(release).sum()
     }
 
-    /// Takes pages out of the tier, and returns how many. Changed ones leave only if the `sink` takes them.
+    /// Takes pages out of the tier, and returns how many. Changed ones are evicted only if the `sink` takes them.
     fn release(&self, local: &LocalMemory, blocks: &[(u32, u64)], sink: Option<&mut Sink>) -> u64 {
         if let Some(sink) = sink {
             // Without memory for this, the pages stay.

@@ -160,7 +160,7 @@ impl Memory for WindowFaults {
             self.fill_with_zeros(fault);
             return true;
         }
-        let is_back = self.target.bring_back(fault.page);
+        let is_back = self.target.restore_from_staging(fault.page);
         if is_back {
             self.target.statistics().record_local(elapsed_us(fault));
         }
@@ -180,7 +180,7 @@ impl Memory for WindowFaults {
         if is_compressed {
             let _counting = target.tally().begin_fault();
             match self.restorer.restore(target, fault.page, fault.page + 1, fault.write) {
-                // It has left the tier since, and the next fault finds out where it is.
+                // It has been evicted from the tier since, and the next fault finds out where it is.
                 Ok(0) => target.wake(fault.page),
                 Ok(_) => {
                     let waited_us = elapsed_us(fault);

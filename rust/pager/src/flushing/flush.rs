@@ -15,7 +15,7 @@
 //! * What if a page was lost? It was never here to be written, so it is not sent. Once recovered, it is an ordinary
 //!   page.
 //! * What if one home node is gone? The pages of the others are sent all the same, and the error says which were not.
-//! * What if a page leaves local memory before it is sent? Then the evictor has sent it; see
+//! * What if a page is evicted before it is sent? Then the evictor has sent it; see
 //!   [`crate::eviction::evictor`].
 //! * What if it is in the compressed tier? See [`crate::compressed`].
 //! * What if a page is written through a pin, which the kernel does not track? See
@@ -52,7 +52,7 @@ const WRITES_MAX: usize = 256;
 /// Most bytes given to the sink at once, however fast it is.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes compared at a time, so that pages can leave in between.
+/// Bytes compared at a time, so that pages can be evicted in between.
 const SECTION_BYTES: u64 = 16 << 20;
 
 /// A flush in progress.
@@ -145,7 +145,7 @@ impl Pager {
                 }
             }
             self.send(&mut progress)?;
-            // Pages that were leaving when the written ones were taken, and that their home node refused, are back.
+            // Pages that were being evicted when the written ones were taken, and that their home node refused, are back.
             if refused == self.target.counters().evictions_refused.get() || !progress.failed.is_empty() {
                 break;
             }
@@ -219,13 +219,13 @@ impl Pager {
         Ok(dirty.bytes() + only_evicted.sum::<u64>())
     }
 
-    /// Removes from `dirty` what is as the home nodes have it, and what has left: the home nodes have that.
+    /// Removes from `dirty` what is as the home nodes have it, and what has been evicted: the home nodes have that.
     fn remove_unchanged(&self, local: &LocalMemory, dirty: &mut RunSet) {
         self.target.await_installs();
         for (start, end) in dirty.clone().iter() {
             for section in (start..end).step_by(SECTION_BYTES as usize) {
-                // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for
-                // capacity.
+                // Nothing is evicted while this is locked. The evictor waits for it, so faults of this thread must not wait
+                // for capacity.
                 let _sink = self.sink.lock_unpoisoned();
                 let _exempt = local.exempt(Exempt::Flusher);
                 for page in section / PAGE_BYTES..end.min(section + SECTION_BYTES) / PAGE_BYTES {
@@ -321,7 +321,8 @@ impl Pager {
         if !progress.failed.is_empty() {
             writes = self.target.without(&writes, &progress.failed);
         }
-        // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for capacity.
+        // Nothing is evicted while this is locked. The evictor waits for it, so faults of this thread must not wait for
+        // capacity.
         let local = self.target.local();
         if let Some(local) = local {
             local.let_evictor_pass();
@@ -424,7 +425,7 @@ impl Pager {
         came_home
     }
 
-    /// The parts of `writes` that are still in the window. The others have left for their home nodes.
+    /// The parts of `writes` that are still in the window. The others have been evicted to their home nodes.
     fn still_here(&self, writes: &[(u64, Span)]) -> Result<Vec<(u64, Span)>, PagerError> {
         let mut here = Vec::with_capacity(writes.len());
         for (offset, span) in writes {

@@ -3,7 +3,7 @@
 //! The kernel says only that some page of the machine is, and many programs pin some all the time. But it moves no pinned
 //! page, so each page is moved out of the window and back. This takes a microsecond.
 //!
-//! * What if the program touches a page meanwhile? As with a page that leaves for good, its fault brings it back.
+//! * What if the program touches a page meanwhile? As with a page that is being evicted, its fault restores it.
 //! * What if it writes to a page after it was moved back and before it is protected? Moving marks pages as written.
 //!   They are protected again first and compared with what was sent afterwards, so such a write shows as a difference.
 
@@ -31,7 +31,8 @@ impl Pager {
         let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
         let suspects = self.target.pinned_writes().suspects();
         for block in suspects.chunk_by(|(page, _), (next, _)| page / BLOCK_PAGES == next / BLOCK_PAGES) {
-            // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for capacity.
+            // Nothing is evicted while this is locked. The evictor waits for it, so faults of this thread must not wait for
+            // capacity.
             let _sink = self.sink.lock_unpoisoned();
             let _exempt = local.exempt(Exempt::Flusher);
             let first = block[0].0 / BLOCK_PAGES * BLOCK_PAGES;

@@ -1,10 +1,10 @@
 //! How many pages may be in local memory, and who waits for capacity.
 //!
-//! A thread takes capacity before it fetches pages. The evictor gives the capacity back when pages have left. The evictor
+//! A thread takes capacity before it fetches pages. The evictor gives the capacity back when pages have been evicted. The evictor
 //! starts before all capacity is taken, so that a fault seldom has to wait. A fault that finds no capacity waits until there is
 //! some. It never evicts pages itself.
 //!
-//! [`weft_paging::eviction`] decides which pages leave.
+//! [`weft_paging::eviction`] decides which pages are evicted.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -34,7 +34,7 @@ pub(crate) struct Budget {
     limit: AtomicU64,
     /// Pages that are here, on their way here, or on their way out.
     used: AtomicU64,
-    /// How many pages there may be while none can leave; 0 otherwise.
+    /// How many pages there may be while none can be evicted; 0 otherwise.
     stuck_limit: AtomicU64,
     /// Orders waiting for capacity with announcing it, and holds the event loops that wait.
     waiting: Mutex<Loops>,
@@ -159,13 +159,13 @@ impl Budget {
         }
     }
 
-    /// Allows `spare` pages more than there are now, because none can leave: what the machine can do without. When that is
+    /// Allows `spare` pages more than there are now, because none can be evicted: what the machine can do without. When that is
     /// used up too, faults wait.
     pub fn exceed(&self, spare: u64) {
         self.set_stuck_limit(self.used().saturating_add(spare));
     }
 
-    /// Ends [`exceed`](Self::exceed): pages can leave again.
+    /// Ends [`exceed`](Self::exceed): pages can be evicted again.
     pub fn enforce(&self) {
         self.set_stuck_limit(0);
     }
@@ -176,7 +176,7 @@ impl Budget {
         }
     }
 
-    /// How many pages should leave now; 0 while there is enough capacity.
+    /// How many pages should be evicted now; 0 while there is enough capacity.
     pub fn excess(&self) -> u64 {
         (self.used() + 2 * self.low_mark()).saturating_sub(self.limit())
     }
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_may_be_exceeded_while_no_page_can_leave() {
+    fn limit_may_be_exceeded_while_no_page_can_be_evicted() {
         let budget = Budget::new(10);
         budget.exceed(25);
         assert!(budget.take(25, clock::now()) && !budget.try_take(1));

@@ -2,9 +2,9 @@
 //!
 //! A checksum tells whether a page has changed, also where the kernel does not track writes or cannot see them. While a
 //! page has a checksum here, its home nodes have that content, whatever the program has done to the page since. So the
-//! checksum is forgotten when the page leaves or is dropped, and when other content was sent home. That is done after
-//! sending, because the program may have dropped the page and fetched its old content meanwhile. Whoever compares waits
-//! for it: comparing and sending happen under the lock of the sink.
+//! checksum is forgotten when the page is evicted or dropped, and when other content was sent home. That is done
+//! after sending, because the program may have dropped the page and fetched its old content meanwhile. Whoever compares
+//! waits for it: comparing and sending happen under the lock of the sink.
 
 use std::sync::Mutex;
 
@@ -16,13 +16,13 @@ use weft_paging::page_bits::runs_of;
 /// Those of consecutive pages, as many as one request fetches.
 pub(crate) type Checksums = [u64; BLOCK_PAGES as usize];
 
-/// A checksum for each page of a window from which pages leave; 0 if there is none. Memory is used only where pages have
-/// arrived: a 512th of theirs.
+/// A checksum for each page of a window from which pages are evicted; 0 if there is none. Memory is used only where
+/// pages have arrived: a 512th of theirs.
 #[derive(Debug)]
 pub(crate) struct HomeChecksums(Mutex<Vec<u64>>);
 
 impl HomeChecksums {
-    /// For a window of `pages`; 0 if none of them leaves.
+    /// For a window of `pages`; 0 if none of them is evicted.
     pub fn new(pages: u64) -> Self {
         Self(Mutex::new(vec![0; usize::try_from(pages).expect("a window fits into the address space")]))
     }

@@ -19,7 +19,7 @@ use weft_sys::pagemap::Pagemap;
 
 use crate::page_hash::checksum;
 
-/// Blocks that leave together: 4 MiB, so that the round trip to a home node hardly counts.
+/// Blocks that are evicted together: 4 MiB, so that the round trip to a home node hardly counts.
 pub(crate) const STAGED_BLOCKS: usize = 16;
 /// One batch is being written while the next is taken out.
 const SLOTS: usize = 2 * STAGED_BLOCKS;
@@ -28,7 +28,7 @@ const _: () = assert!(SLOTS <= u64::BITS as usize, "sets of slots are bits");
 const SPARE_PART: u64 = 32;
 const SLOT_BYTES: usize = BLOCK_PAGES as usize * PAGE;
 
-/// Memory for pages that are leaving, in slots of one block each.
+/// Memory for pages that are being evicted, in slots of one block each.
 pub(crate) struct Staging {
     method: EvictionMethod,
     /// `None` where [protected pages](super::protected_pages) are taken out by their owner.
@@ -65,7 +65,7 @@ impl Staging {
         Ok(Self { method, remover, memory, slots: Mutex::new(slots), zeros_checksum: checksum(&[0; PAGE]) })
     }
 
-    /// Takes a slot for pages that leave. There are enough for twice [`STAGED_BLOCKS`].
+    /// Takes a slot for pages that are evicted. There are enough for twice [`STAGED_BLOCKS`].
     ///
     /// # Errors
     /// None is left, because earlier ones could not be freed.
@@ -93,8 +93,8 @@ impl Staging {
         self.free(rest)
     }
 
-    /// Ends the use of `slots`, given as bits, whose pages have left. Neighbours are freed by one call, because each call
-    /// interrupts the other CPUs to flush their TLBs.
+    /// Ends the use of `slots`, given as bits, whose pages have been evicted. Neighbours are freed by one call, because
+    /// each call interrupts the other CPUs to flush their TLBs.
     ///
     /// # Errors
     /// The kernel's. Slots that it could not free are not used again.
@@ -120,7 +120,7 @@ impl Staging {
         self.memory.span().part(start, count as usize * PAGE).expect("within its slot")
     }
 
-    /// The checksum of a page that has left the window. Only the thread that has its slot may ask.
+    /// The checksum of a page that has been evicted from the window. Only the thread that has its slot may ask.
     pub fn checksum(&self, page: Span) -> u64 {
         self.read(page, checksum)
     }

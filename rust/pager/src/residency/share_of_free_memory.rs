@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn share_is_half_of_what_others_leave() {
+    fn share_is_half_of_what_evict_others() {
         let whole = 1 << 50;
         let alone = limit_of(whole, LocalBudget::Share).expect("a share").expect("no machine has that much");
         let other = Share::new(alone, alone * PAGE_BYTES);

@@ -170,7 +170,7 @@ impl RangeMemory {
     }
 
     /// A thread wants a page that was set aside. It gets the page back once that is unpinned, and faults again until then.
-    fn bring_back(&mut self, page: u64, since: Instant) {
+    fn refault(&mut self, page: u64, since: Instant) {
         match self.take(page) {
             Some(Fetched::Bytes(bytes)) => drop(self.install(page, Some(&bytes), true)),
             Some(_) => drop(self.install(page, None, true)),
@@ -197,7 +197,7 @@ impl Host for RangeMemory {
 
     fn unprotect(&mut self, page: u64) {
         if let Some((_, since)) = self.aside(page) {
-            return self.bring_back(page, since);
+            return self.refault(page, since);
         }
         let mut tries = 0;
         while let Some(address) = self.address_of(page) {

@@ -159,8 +159,8 @@ impl WindowState {
                 }
                 // Signals can report a fault on claimed memory that has content, which a copy would overwrite.
                 Content::Zeros if matches!(self.backend(), Backend::Signals(_)) => self.installer().zero(at, step),
-                // The shared page of zeros would fault a second time for the write, and might never leave.
-                Content::Zeros if written || !self.zeros_leave() => {
+                // The shared page of zeros would fault a second time for the write, and might never be evicted.
+                Content::Zeros if written || !self.can_evict_zeros() => {
                     self.installer().copy(at, self.zeros(step), watched)
                 }
                 Content::Zeros => self.installer().zero(at, step),
@@ -228,13 +228,13 @@ impl WindowState {
         self.method().is_some() && self.local().is_none_or(|local| local.forecast.must_watch(page))
     }
 
-    /// Whether the shared page of zeros can leave the window, if pages of it have to.
-    fn zeros_leave(&self) -> bool {
+    /// Whether the shared page of zeros can be evicted from the window, if pages of it have to be.
+    fn can_evict_zeros(&self) -> bool {
         let staging = self.local().filter(|_| self.limit().is_some()).and_then(|local| local.staging.as_ref());
         staging.is_none_or(|staging| staging.takes_zeros())
     }
 
-    /// The checksums of pages that are about to arrive, if they may have to leave again and the program may not change
+    /// The checksums of pages that are about to arrive, if they may have to be evicted again and the program may not change
     /// them.
     fn checksums(&self, first: u64, count: u32, content: Content) -> Option<Checksums> {
         let staging = self.with_checksums().filter(|_| self.watches(first))?.staging.as_ref()?;

@@ -33,15 +33,15 @@ const PASS_PAUSE: Duration = Duration::from_micros(50);
 /// How fast a program can fill memory: 4 GB/s.
 const FILLED_BYTES_PER_NS: u64 = 4;
 
-/// The capacity for pages in local memory, and which of them leave.
+/// The capacity for pages in local memory, and which of them are evicted.
 pub(crate) struct LocalMemory {
     pub budget: Budget,
     /// What the program asked for.
     wanted: Mutex<LocalBudget>,
-    /// Whether pages ever had to leave. From then on, arriving pages get checksums, and lose them when they are sent.
+    /// Whether pages ever had to be evicted. From then on, arriving pages get checksums, and lose them when they are sent.
     is_limited: AtomicBool,
     pub policy: Mutex<Box<dyn EvictionPolicy>>,
-    /// Changed pages that left since the last flush. Their home nodes take them back if the attachment ends without one.
+    /// Changed pages that were evicted since the last flush. Their home nodes take them back if the attachment ends without one.
     pub unflushed: Residency,
     /// What the home nodes have of pages that the kernel counts as written, but which the program may not have changed.
     pub home_checksums: HomeChecksums,
@@ -129,7 +129,7 @@ impl LocalMemory {
     }
 
     /// Follows this machine's memory, and that of the process's cgroup: when the program or another one needs it, pages
-    /// leave, and come back later. Returns how long the next look may wait: less than what is free now can be used up in.
+    /// are evicted, and refault later. Returns how long the next look may wait: less than what is free now can be used up in.
     pub fn follow_machine(&self, share: &Share, pages: u64) -> Duration {
         let Some(memory) = memory_left_for_others::memory(Path::new("/")) else { return LOOK_MAX };
         let limit = fitting_limit(

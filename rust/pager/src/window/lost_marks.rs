@@ -27,7 +27,7 @@ impl WindowState {
             return Some(Ok(()));
         }
         let is_present = self.pagemap().resident_bits(address).is_ok_and(|bits| bits & 1 == 1);
-        if is_present || self.lost().first_in(page, page + 1).is_none() || self.in_flight().leaving(page).is_some() {
+        if is_present || self.lost().first_in(page, page + 1).is_none() || self.in_flight().evicting(page).is_some() {
             return Some(Err(Why::Present));
         }
         // Before the events are handled: one of them may drop the page.

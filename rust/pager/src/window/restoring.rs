@@ -1,4 +1,4 @@
-//! Brings pages back into the window from the tier, and from staging while they are being evicted.
+//! Restores pages to the window from the tier, and from staging while they are being evicted.
 
 use weft_page_io::FetchError;
 use weft_page_io::codec::{COMPRESSED_BYTES_MAX, CopyBuffer, decompress_own};
@@ -36,7 +36,7 @@ impl Restorer {
     pub fn restore(&mut self, target: &WindowState, first: u64, end: u64, written: bool) -> Result<u64, FetchError> {
         let (mut page, mut restored, mut tries) = (first, 0, 0);
         while page < end {
-            // While this is held, the program drops no page, and none leaves again.
+            // While this is held, the program drops no page, and none is evicted again.
             let window = target.addresses();
             let (address, contiguous) = window.address_of(page * PAGE_BYTES).unwrap_or((0, 0));
             let most = (contiguous / PAGE_BYTES).min(end - page).min(RESTORED_PAGES as u64);
@@ -79,15 +79,15 @@ impl Restorer {
 }
 
 impl WindowState {
-    /// Resolves a fault on a page that is leaving, from its content in staging. Returns `false` if it is not leaving.
-    pub fn bring_back(&self, page: u64) -> bool {
+    /// Resolves a fault on a page that is being evicted, from its content in staging. Returns `false` for any other.
+    pub fn restore_from_staging(&self, page: u64) -> bool {
         let Some(staging) = self.local().and_then(|local| local.staging.as_ref()) else { return false };
         let mut tries = 0;
         loop {
             let window = self.addresses();
             let in_flight = self.in_flight();
             let (Some((slot, index)), Some((address, _))) =
-                (in_flight.leaving(page), window.address_of(page * PAGE_BYTES))
+                (in_flight.evicting(page), window.address_of(page * PAGE_BYTES))
             else {
                 return false;
             };
@@ -111,7 +111,7 @@ impl WindowState {
         }
     }
 
-    /// Brings a page back if it is in the tier, for a thread without a [`Restorer`]. Returns whether it did.
+    /// Restores a page if it is in the tier, for a thread without a [`Restorer`]. Returns whether it did.
     pub fn restore_one(&self, page: u64) -> bool {
         let is_compressed = self.tier().is_some_and(|tier| tier.has(page));
         is_compressed && matches!(Restorer::default().restore(self, page, page + 1, false), Ok(1))

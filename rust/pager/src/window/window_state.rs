@@ -1,7 +1,7 @@
 //! The memory a pager serves, and the state its threads share.
 //!
 //! Three locks order all effects. They are always taken in this order, and never held while waiting for a home node:
-//! * `window`: exclusive while reading userfaultfd messages and handling their events, and while pages leave; shared
+//! * `window`: exclusive while reading userfaultfd messages and handling their events, and while pages are evicted; shared
 //!   while installing pages.
 //!   The kernel lets the program continue as soon as an event is *read*. This lock ensures that no thread is between
 //!   the check "this content is still valid" and the `ioctl` that installs it while another thread reads that the
@@ -115,7 +115,7 @@ struct Fetches {
 /// What is known of the program's writes, besides the kernel's marks.
 #[derive(Default)]
 struct Writes {
-    /// `None` if no written page can leave.
+    /// `None` if no written page can be evicted.
     method: Option<EvictionMethod>,
     have_ended: AtomicBool,
     unsent: Mutex<RunSet>,
@@ -148,13 +148,13 @@ impl WindowState {
         }
         let pages = (span.len() / PAGE) as u64;
         let limit = limit_of(span.len() as u64, options.local)?;
-        let leaves = matches!(origin, Origin::Homes(_));
-        let method = (leaves && mode != RegionMode::Read).then(EvictionMethod::of_this_machine);
+        let evicts = matches!(origin, Origin::Homes(_));
+        let method = (evicts && mode != RegionMode::Read).then(EvictionMethod::of_this_machine);
         let announcer = Arc::new(Announcer::new(name));
         let is_coherent = terms.is_some_and(|terms| terms.mode == Mode::Coherent);
         let backend = if !needs_signals(is_coherent) {
             Backend::userfaultfd(open_uffd(mode, method, is_coherent, options)?)?
-        } else if leaves {
+        } else if evicts {
             let parts: Vec<_> = window.pieces().iter().map(|piece| span_at(piece.address, piece.len)).collect();
             Backend::signals(span, &parts, mode != RegionMode::Read, Arc::clone(&announcer))?
         } else {
@@ -163,7 +163,7 @@ impl WindowState {
         if method == Some(EvictionMethod::Copy) && limit.is_some() && matches!(options.local, LocalBudget::Bytes(_)) {
             weft_sys::reclaim::probe().map_err(PagerError::cannot_evict)?;
         }
-        let local = match leaves.then(|| LocalMemory::new(pages, limit, options, method, &backend)) {
+        let local = match evicts.then(|| LocalMemory::new(pages, limit, options, method, &backend)) {
             // Copying needs its checksums, even if nothing is evicted.
             Some(Err(error))
                 if matches!(options.local, LocalBudget::Bytes(_)) || method.is_some_and(EvictionMethod::copies) =>
@@ -251,7 +251,7 @@ impl WindowState {
         std::mem::take(&mut self.writes.discarded.lock_unpoisoned())
     }
 
-    /// Where the pages are mapped. While this is held, no event is read and no page leaves.
+    /// Where the pages are mapped. While this is held, no event is read and no page is evicted.
     pub fn addresses(&self) -> RwLockReadGuard<'_, Window> {
         self.kernel.window.read_unpoisoned()
     }
@@ -334,7 +334,7 @@ impl WindowState {
         weft_sys::outage::is_waited_out(self.outage_timeout)
     }
 
-    /// The pages that are being fetched, or are leaving.
+    /// The pages that are being fetched or evicted.
     pub fn in_flight(&self) -> MutexGuard<'_, InFlight> {
         self.fetches.in_flight.lock_unpoisoned()
     }
@@ -349,7 +349,7 @@ impl WindowState {
         self.fetches.touches.lock_unpoisoned()
     }
 
-    /// The capacity for pages in local memory; `None` if pages of the window cannot leave.
+    /// The capacity for pages in local memory; `None` if pages of the window cannot be evicted.
     pub fn local(&self) -> Option<&LocalMemory> {
         self.local.as_ref()
     }
@@ -374,7 +374,7 @@ impl WindowState {
         self.writes.method
     }
 
-    /// The local memory, if arriving pages get checksums: once some had to leave, or if nothing else shows writes.
+    /// The local memory, if arriving pages get checksums: once some had to be evicted, or if nothing else shows writes.
     pub fn with_checksums(&self) -> Option<&LocalMemory> {
         self.local().filter(|_| self.limit().is_some() || self.method().is_some_and(EvictionMethod::copies))
     }
@@ -459,7 +459,7 @@ impl WindowState {
         self.origin.source().map_or_else(|| "none".into(), |source| source.home(page))
     }
 
-    /// How many pages may be in local memory; `None` if none ever had to leave.
+    /// How many pages may be in local memory; `None` if none ever had to be evicted.
     pub fn limit(&self) -> Option<u64> {
         Some(self.local.as_ref()?.limit()?.min(self.pages))
     }

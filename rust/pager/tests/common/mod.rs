@@ -252,7 +252,7 @@ pub fn moves_pages() -> bool {
     EvictionMethod::of_this_machine() == EvictionMethod::Move
 }
 
-/// Pages that leave go straight to their home node.
+/// Pages that are evicted go straight to their home node.
 pub fn options() -> Options {
     Options { threads: 2, compresses: false, ..Options::default() }
 }

@@ -1,4 +1,4 @@
-//! Replays recorded traces of touched pages: which pages leave, and what is fetched ahead.
+//! Replays recorded traces of touched pages: which pages are evicted, and what is fetched ahead.
 //!
 //! `benches/far/orders.py` records the traces and runs this. For each trace and share of its pages in local memory, it
 //! prints how many touches of 1 000 have to wait for a page, beside the least recently used order and the best possible
@@ -67,7 +67,7 @@ struct Outcome {
     fetched: u64,
 }
 
-/// The pages that are here, and the order in which they leave, in groups of `group` pages.
+/// The pages that are here, and the order in which they are evicted, in groups of `group` pages.
 struct Local<'a> {
     here: Vec<bool>,
     count: u64,
@@ -147,7 +147,7 @@ fn replay(
     outcome
 }
 
-/// Pages leave in the order of their last touch.
+/// Pages are evicted in the order of their last touch.
 fn least_recently_used(trace: &Trace, capacity: u64) -> u64 {
     let mut last_touch = vec![0u64; trace.pages as usize];
     let mut queue = std::collections::VecDeque::new();
@@ -170,7 +170,7 @@ fn least_recently_used(trace: &Trace, capacity: u64) -> u64 {
     waits
 }
 
-/// The page that is touched again last leaves first (Belady, 1966).
+/// The page that is touched again last is evicted first (Belady, 1966).
 fn best_possible(trace: &Trace, capacity: u64) -> u64 {
     const NEVER: u32 = u32::MAX;
     let mut next_touch = vec![NEVER; trace.touches.len()];

@@ -17,11 +17,11 @@ const AHEAD_US: u64 = 4;
 /// What the first touch of a page costs that is watched for reads: the kernel resolves a fault.
 const WATCHED_US: u64 = 1;
 
-/// Which pages stay once more when their block leaves.
+/// Which pages stay once more when their block is evicted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Spared {
     None,
-    /// Those that a fault brought back from the tier, which every kernel tells.
+    /// Those that a fault restored from the tier, which every kernel tells.
     Restored,
     /// Those that were touched after their block had last been looked at, which Linux 7.3 tells.
     Touched,
@@ -43,7 +43,7 @@ struct Memory {
     capacity: u64,
     uncompressed: u64,
     entered: u64,
-    left: u64,
+    evicted: u64,
 }
 
 impl Memory {
@@ -66,8 +66,8 @@ impl Memory {
 
     fn make_room(&mut self) {
         if self.tier.len() as u64 > self.size.pages(self.capacity) * RATIO {
-            self.states[self.tier.pop_first().expect("it is too large").1] = PageState::Away(self.left);
-            self.left += 1;
+            self.states[self.tier.pop_first().expect("it is too large").1] = PageState::Away(self.evicted);
+            self.evicted += 1;
             return;
         }
         let block = self.policy.next().expect("a block that is here");
@@ -99,7 +99,7 @@ pub fn waited_s(trace: &Trace, capacity: u64, spared: Spared) -> f64 {
         capacity,
         uncompressed: 0,
         entered: 0,
-        left: 0,
+        evicted: 0,
     };
     let mut prefetcher = DenseReadahead::new(capacity);
     let limit = |page: u64| trace.pages.saturating_sub(page).min(BLOCK_PAGES) as u32;
@@ -119,7 +119,7 @@ pub fn waited_s(trace: &Trace, capacity: u64, spared: Spared) -> f64 {
                 waited_us += NEAR_US;
             }
             PageState::Away(at) => {
-                memory.size.far_fault(memory.left - at, FAR_US, RATIO as f64, capacity);
+                memory.size.far_fault(memory.evicted - at, FAR_US, RATIO as f64, capacity);
                 waited_us += FAR_US;
             }
         }

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_leave_in_any_order() {
+    fn blocks_are_evicted_in_any_order() {
         let mut arrivals = Arrivals::default();
         assert!([5, 0, 9, 3].into_iter().all(|block| arrivals.insert(block)) && !arrivals.insert(9));
         arrivals.remove(5);

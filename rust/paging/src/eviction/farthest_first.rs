@@ -2,15 +2,15 @@
 //!
 //! While a program scans through its pages, what lies farthest ahead of it is needed last. A program that scans over its
 //! data again and again so finds most of what fits. A sort scans from both ends to the middle, and then sorts the first
-//! part: what the scan from the end has passed is farthest ahead of the other one, and leaves. In order of arrival, both
-//! programs would find that each page had just left.
+//! part: what the scan from the end has passed is farthest ahead of the other one, and is evicted. In order of arrival,
+//! both programs would find that each page had just been evicted.
 //!
-//! * What if the program uses other pages beside its scans? One that comes back without a scan is left alone until it is
+//! * What if the program uses other pages beside its scans? One that refaults without a scan is left alone until it is
 //!   the oldest.
-//! * What if there is no scan, or nothing far ahead of it? Then blocks leave in order of arrival. A block of which pages
-//!   keep arriving is in use, and goes to the end of the queue once for every time it is passed over.
+//! * What if there is no scan, or nothing far ahead of it? Then blocks are evicted in order of arrival. A block of which
+//!   pages keep arriving is in use, and goes to the end of the queue once for every time it is passed over.
 //! * What if a scan is longer than the budget? It begins anew some time, so its beginning is worth most. What it has just
-//!   passed leaves. Its length includes the resident blocks that it crossed.
+//!   passed is evicted. Its length includes the resident blocks that it crossed.
 //! * What if it has begun anew? It will probably go as far as last time, so the blocks up to there stay.
 //! * What if several scans run side by side, as over the columns of a table? When nothing is far ahead of the first, what
 //!   it has just passed is still far ahead of the one behind it, and is evicted.
@@ -34,7 +34,7 @@ const BEHIND_PART: usize = 50;
 pub struct FarthestFirst {
     arrivals: Arrivals,
     scans: Scans,
-    /// Blocks that may leave because of a scan.
+    /// Blocks that may be evicted because of a scan.
     passing: BlockSet,
     /// Blocks of which pages arrived after the first.
     in_use: BlockSet,
@@ -131,7 +131,7 @@ impl EvictionPolicy for FarthestFirst {
         self.arrivals.remove(block);
         self.in_use.remove(block);
         self.passing.remove(block);
-        self.scans.left(block);
+        self.scans.note_away(block);
         self.refaults.evicted(block, self.arrivals.len());
         Some(block)
     }
@@ -159,7 +159,7 @@ mod tests {
 
     const BLOCKS: u32 = 4096;
 
-    /// How many blocks come back, per block of the window, with capacity for `capacity` blocks.
+    /// How many blocks refault, per block of the window, with capacity for `capacity` blocks.
     fn returns(policy: &mut dyn EvictionPolicy, trace: &[u32], capacity: usize) -> f64 {
         let mut here = vec![false; BLOCKS as usize];
         let (mut count, mut arrivals) = (0, 0u32);
@@ -178,7 +178,7 @@ mod tests {
         f64::from(arrivals - BLOCKS) / f64::from(BLOCKS)
     }
 
-    /// The blocks that come back with capacity for this part of them, divided by how many do in order of arrival.
+    /// The blocks that refault with capacity for this part of them, divided by how many do in order of arrival.
     fn compare(trace: &[u32], part: f64) -> f64 {
         let (blocks, capacity) = (u64::from(BLOCKS), (f64::from(BLOCKS) * part) as usize);
         returns(&mut FarthestFirst::new(blocks), trace, capacity)
@@ -329,13 +329,13 @@ mod tests {
     }
 
     #[test]
-    fn blocks_that_cannot_leave_are_tried_last() {
+    fn blocks_that_cannot_be_evicted_are_tried_last() {
         let mut policy = FarthestFirst::new(u64::from(BLOCKS));
         // A scan at the start, with all other blocks ahead.
         (8..BLOCKS).chain(0..8).for_each(|block| policy.arrived(block));
         let mut named = Vec::new();
         for _ in 0..BLOCKS {
-            let block = policy.next().expect("none leaves");
+            let block = policy.next().expect("none is evicted");
             named.push(block);
             policy.stayed(block);
         }

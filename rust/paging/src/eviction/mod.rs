@@ -1,4 +1,4 @@
-//! Decides which pages leave local memory first: a trait, with one file for each policy.
+//! Decides which pages are evicted first: a trait, with one file for each policy.
 //!
 //! A policy sees blocks of 64 pages, because moving neighbours costs little more than moving one page. The kernel does
 //! not tell a process which of its pages are read, so all that a policy learns is when pages arrive.
@@ -18,13 +18,13 @@ pub trait EvictionPolicy: Send {
     /// Pages of `block` arrived, because they were touched or are likely to be.
     fn arrived(&mut self, block: u32);
 
-    /// Names the block whose pages should leave next.
+    /// Names the block whose pages should be evicted next.
     fn next(&mut self) -> Option<u32>;
 
     /// Pages of a block that was named were evicted. If it `is_dirty`, some had to be written back or compressed.
     fn evicted(&mut self, _block: u32, _is_dirty: bool) {}
 
-    /// Pages of a block that was named could not leave. All others should be tried first.
+    /// Pages of a block that was named could not be evicted. All others should be tried first.
     fn stayed(&mut self, block: u32) {
         self.arrived(block);
     }
@@ -80,7 +80,7 @@ mod tests {
                 faults(&mut FarthestFirst::new(blocks), trace(), PAGES / 2),
             ]
         };
-        // In order of arrival, each page of a loop longer than the budget leaves just before it is needed.
+        // In order of arrival, each page of a loop longer than the budget is evicted just before it is needed.
         let [second_chance, farthest_first] = each(&|| Box::new(in_order()));
         assert_eq!(second_chance, 12_288);
         assert!(farthest_first < 11_000, "what lies ahead of the walk stays: {farthest_first}");

@@ -56,12 +56,12 @@ impl Pass {
     }
 }
 
-/// The latest scans, and the blocks that they may bring back.
+/// The latest scans, and the blocks that they may fetch again.
 #[derive(Debug)]
 pub(super) struct Scans {
     /// The one that moved last is the last.
     scans: [Scan; SCANS_MAX],
-    /// Blocks that left and have not come back.
+    /// Blocks that were evicted and have not refaulted.
     away: BlockSet,
     /// The last block of the window.
     end: u32,
@@ -76,8 +76,8 @@ impl Scans {
         Self { scans: Default::default(), away: BlockSet::default(), end, arrivals: 0 }
     }
 
-    /// Records that a block left.
-    pub fn left(&mut self, block: u32) {
+    /// Records that a block was evicted.
+    pub fn note_away(&mut self, block: u32) {
         self.away.insert(block);
     }
 
@@ -92,17 +92,17 @@ impl Scans {
         }
     }
 
-    /// Records that a block did not leave after all.
+    /// Records that a block was not evicted after all.
     pub fn stayed(&mut self, block: u32) {
         self.away.remove(block);
     }
 
-    /// Records that a block arrived beside the `resident` ones. Returns `false` if it came back, and not because a scan
+    /// Records that a block arrived beside the `resident` ones. Returns `false` if it refaulted, and not because a scan
     /// reached it.
     pub fn arrived(&mut self, block: u32, resident: &BlockSet) -> bool {
         let direction = |scan: &Scan| self.direction(*scan, block);
         let found = self.scans.iter().enumerate().rev().find_map(|(index, scan)| Some((index, direction(scan)?)));
-        let came_back = self.away.remove(block);
+        let refaulted = self.away.remove(block);
         let (index, mut scan) = match found {
             Some((index, backwards)) => (index, Scan { backwards, ..self.scans[index] }),
             None => (0, Scan::default()),
@@ -112,18 +112,18 @@ impl Scans {
         if has_wrapped {
             (scan.previous, scan.wrapped_at) = (std::mem::take(&mut scan.pass), scan.at);
         }
-        let has_crossed = found.is_some() && came_back && !has_wrapped;
+        let has_crossed = found.is_some() && refaulted && !has_wrapped;
         let crossed = if has_crossed { resident.count(scan.at.min(block) + 1..scan.at.max(block)) } else { 0 };
         self.scans[index] = Scan {
             at: block,
             blocks: scan.blocks.saturating_add(1),
-            repeated: scan.repeated.saturating_add(u32::from(came_back) + crossed),
+            repeated: scan.repeated.saturating_add(u32::from(refaulted) + crossed),
             moved: self.arrivals,
-            pass: Pass { refetched: scan.pass.refetched.saturating_add(u32::from(came_back)), ..scan.pass },
+            pass: Pass { refetched: scan.pass.refetched.saturating_add(u32::from(refaulted)), ..scan.pass },
             ..scan
         };
         self.scans[index..].rotate_left(1);
-        found.is_some() || !came_back
+        found.is_some() || !refaulted
     }
 
     /// The scans that go on, the latest first.
@@ -194,12 +194,12 @@ mod tests {
     #[test]
     fn scan_goes_on_behind_blocks_that_are_here() {
         let (mut scans, resident) = (Scans::new(1000), BlockSet::default());
-        [10, 500, 700].into_iter().for_each(|block| scans.left(block));
+        [10, 500, 700].into_iter().for_each(|block| scans.note_away(block));
         for (block, expected) in [(0, true), (1, true), (2, true), (700, false), (10, true), (500, true)] {
             assert_eq!(scans.arrived(block, &resident), expected, "{block}");
         }
         // After the last missing block of the window, the scan begins anew.
-        scans.left(3);
+        scans.note_away(3);
         assert!(scans.arrived(3, &resident));
         assert_eq!(scans.active().next().map(|scan| scan.repeated), Some(3));
     }

@@ -36,7 +36,7 @@ pub struct Model {
     pub pages: Vec<Page>,
     /// What the lenders have, and evicted pages on their way there.
     pub stored: Vec<u64>,
-    pub leaving: BTreeMap<u64, u64>,
+    pub evicting: BTreeMap<u64, u64>,
     pub in_flight: InFlight,
     /// For each thread, the page that it waits for, and since when.
     pub waiting: Vec<Option<(u64, Instant)>>,
@@ -62,7 +62,7 @@ impl Model {
             pages: vec![Page::Remote; content.len()],
             stored: content.clone(),
             truth: content,
-            leaving: BTreeMap::new(),
+            evicting: BTreeMap::new(),
             in_flight: InFlight::default(),
             waiting: vec![None; threads],
             limit,
@@ -105,7 +105,7 @@ impl Memory for Model {
     type Error = ();
 
     fn resolve_at_once(&mut self, fault: &Fault) -> bool {
-        let content = self.in_flight.leaving(fault.page).map(|_| self.leaving[&fault.page]);
+        let content = self.in_flight.evicting(fault.page).map(|_| self.evicting[&fault.page]);
         content.map(|content| self.install_page(fault.page, content)).is_some()
     }
 

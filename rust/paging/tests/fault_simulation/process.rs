@@ -139,16 +139,16 @@ impl Process {
         let first = random.below(PAGES / 64) * 64;
         if model.resident + model.reserved + 128 > model.limit && !random.one_in(3) {
             let compresses = random.one_in(3);
-            for page in (first..first + 64).filter(|page| !model.leaving.contains_key(page)).collect::<Vec<_>>() {
+            for page in (first..first + 64).filter(|page| !model.evicting.contains_key(page)).collect::<Vec<_>>() {
                 let (Page::Resident(content) | Page::Compressed(content)) = model.pages[page as usize] else {
                     continue;
                 };
-                model.in_flight.leave(page, 1, 0);
+                model.in_flight.begin_eviction(page, 1, 0);
                 if compresses {
-                    model.in_flight.have_left(page);
+                    model.in_flight.end_eviction(page);
                     model.set(page, Page::Compressed(content));
                 } else {
-                    model.leaving.insert(page, content);
+                    model.evicting.insert(page, content);
                     model.set(page, Page::Remote);
                 }
                 seen.evictions += 1;
@@ -157,9 +157,9 @@ impl Process {
         }
         if random.one_in(8) {
             // The lenders acknowledge the evicted pages.
-            for (page, content) in std::mem::take(&mut model.leaving) {
+            for (page, content) in std::mem::take(&mut model.evicting) {
                 model.stored[page as usize] = content;
-                model.in_flight.have_left(page);
+                model.in_flight.end_eviction(page);
             }
         }
         if random.one_in(40) {
@@ -168,7 +168,7 @@ impl Process {
             model.in_flight.stay_all(pages.start, pages.end);
             for page in pages {
                 (model.truth[page as usize], model.stored[page as usize]) = (0, 0);
-                model.leaving.remove(&page);
+                model.evicting.remove(&page);
                 model.set(page, Page::Remote);
             }
         }

@@ -48,7 +48,8 @@ impl Locality {
         }
     }
 
-    /// Judges the samples from `before` a time, and those that are full already. `percent_of` is `None` for one that has left.
+    /// Judges the samples from `before` a time, and those that are full already. `percent_of` is `None` for one that has been
+    /// evicted.
     pub fn update(&mut self, before: u64, percent_of: impl Fn(u32) -> Option<u64>) {
         while let Some(&(block, since)) = self.watched.front() {
             match percent_of(block) {

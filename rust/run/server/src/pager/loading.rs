@@ -1,4 +1,4 @@
-//! Brings evicted pages back, or marks them as lost.
+//! Fetches evicted pages, or marks them as lost.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};

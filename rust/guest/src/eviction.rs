@@ -1,4 +1,4 @@
-//! How pages leave a guest's memory, and go home ahead of a hand-over.
+//! How pages are evicted from a guest's memory, and go home ahead of a hand-over.
 //!
 //! The guest's processors go on while this happens. No write is lost: a page is protected before it is read, and
 //! dropped only then. A thread that writes to it meanwhile waits, and finds it missing when it is woken.
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The evictor keeps this part of the limit free, so that a fault seldom waits, and at most 4 MiB.
 const FREE_PART: u64 = 16;
 const FREE_PAGES_MAX: u64 = 1024;
-/// How long the evictor waits after no page could leave.
+/// How long the evictor waits after no page could be evicted.
 const RETRY: Duration = Duration::from_millis(50);
 
 impl Outgoing {
@@ -44,10 +44,10 @@ impl Served {
             if self.stopped() {
                 return;
             }
-            let has_left = self.send_some_away();
-            self.is_stuck.store(!has_left, Ordering::Release);
+            let has_evicted = self.send_some_away();
+            self.is_stuck.store(!has_evicted, Ordering::Release);
             self.waker.wake();
-            if !has_left {
+            if !has_evicted {
                 drop(self.short.wait_timeout_while(self.table.lock_unpoisoned(), RETRY, |_| !self.stopped()));
             }
         }
@@ -55,7 +55,7 @@ impl Served {
 
     /// How many more pages may be here.
     pub fn capacity(&self, table: &Table) -> u64 {
-        if self.memory.can_leave() { self.limit.load(Ordering::Acquire).saturating_sub(table.here()) } else { u64::MAX }
+        if self.memory.can_evict() { self.limit.load(Ordering::Acquire).saturating_sub(table.here()) } else { u64::MAX }
     }
 
     fn is_short(&self, table: &Table) -> bool {
@@ -83,21 +83,21 @@ impl Served {
 
     /// Sends pages home until no more are here than may be.
     pub fn make_room(&self) {
-        while self.memory.can_leave()
+        while self.memory.can_evict()
             && self.table.lock_unpoisoned().here() > self.limit.load(Ordering::Acquire)
             && self.send_some_away()
         {}
     }
 
-    /// Sends the pages of one block home. Returns `false` if none could leave.
+    /// Sends the pages of one block home. Returns `false` if none could be evicted.
     fn send_some_away(&self) -> bool {
-        let mut outgoing = self.leaving.lock_unpoisoned();
+        let mut outgoing = self.outgoing.lock_unpoisoned();
         if clock::now() < outgoing.paused_until {
             return false;
         }
         let pages = {
             let mut table = self.table.lock_unpoisoned();
-            let Some(pages) = table.next_to_leave() else { return false };
+            let Some(pages) = table.next_to_evict() else { return false };
             for run in runs(&pages) {
                 self.protect(&mut table, run, true);
             }
@@ -105,28 +105,28 @@ impl Served {
             let here = |page: &u64| matches!(table.state(*page), PageState::Here | PageState::Unwritten);
             let pages: Vec<u64> = pages.into_iter().filter(here).collect();
             for run in runs(&pages) {
-                table.set(run, PageState::Leaving);
+                table.set(run, PageState::Evicting);
             }
             pages
         };
-        let mut has_left = true;
+        let mut has_evicted = true;
         for run in runs(&pages) {
             let result = self.send_changed(run.clone(), &mut outgoing.buffer, || true);
             let mut table = self.table.lock_unpoisoned();
-            let leaving: Vec<u64> = run.clone().filter(|page| table.state(*page) == PageState::Leaving).collect();
-            let dropped = result.is_ok() && runs(&leaving).all(|part| self.drop_pages(part));
+            let evicting: Vec<u64> = run.clone().filter(|page| table.state(*page) == PageState::Evicting).collect();
+            let dropped = result.is_ok() && runs(&evicting).all(|part| self.drop_pages(part));
             if dropped {
-                runs(&leaving).for_each(|part| table.set(part, PageState::Away));
-                add(&self.counters.pages_left, leaving.len() as u64);
+                runs(&evicting).for_each(|part| table.set(part, PageState::Away));
+                add(&self.counters.pages_evicted, evicting.len() as u64);
             } else {
-                leaving.iter().for_each(|page| table.stayed(*page));
+                evicting.iter().for_each(|page| table.stayed(*page));
                 self.protect(&mut table, run.clone(), false);
                 outgoing.paused_until = clock::now() + PAUSE;
-                has_left = false;
+                has_evicted = false;
             }
             self.wake(run);
         }
-        has_left
+        has_evicted
     }
 
     fn drop_pages(&self, pages: Range<u64>) -> bool {
@@ -164,8 +164,9 @@ impl Served {
         PagerError::System { what: "read the guest's memory", error }
     }
 
-    /// Writes home what the guest has changed, and leaves it here. Returns how many pages were sent. Pages that the guest
-    /// writes to from now on are sent by the next call; after a call while the guest stands still, all of it is home.
+    /// Writes home what the guest has changed, and leaves it here. Returns how many pages were sent. Pages that the
+    /// guest writes to from now on are sent by the next call; after a call while the guest stands still, all of it is
+    /// home.
     ///
     /// # Errors
     /// The home did not take pages.
@@ -176,7 +177,7 @@ impl Served {
         while first < end {
             let block = first..(first + BLOCK_PAGES).min(end);
             first = block.end;
-            let mut outgoing = self.leaving.lock_unpoisoned();
+            let mut outgoing = self.outgoing.lock_unpoisoned();
             let (written, stale) = {
                 let mut table = self.table.lock_unpoisoned();
                 let written: Vec<u64> = block.clone().filter(|page| table.state(*page) == PageState::Here).collect();
