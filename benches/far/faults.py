@@ -1,4 +1,4 @@
-"""Single faults while pages leave: `python -m benches.far.faults REGION MIB` prints JSON.
+"""Single faults during eviction: `python -m benches.far.faults REGION MIB` prints JSON.
 
 A quarter of the region may be in local memory. The program fills it, touches random pages that have left, and walks
 through them in order.

@@ -1,4 +1,4 @@
-"""The suite `orders`: which pages leave, and what is fetched ahead, for recorded traces of unchanged programs.
+"""The suite `orders`: which pages are evicted, and what is fetched ahead, for recorded traces of unchanged programs.
 
 Each program runs once in qemu's user mode, where a plugin writes down every page that it touches. The replay feeds
 these traces to the policies of `rust/paging`, beside the least recently used order and the best possible one,

@@ -1,4 +1,4 @@
-"""What one page costs in each way in which it can come back: `python -m benches.far.page_costs`.
+"""What one page costs in each way in which it can refault: `python -m benches.far.page_costs`.
 
 A region has half of its memory here, and its pages compress about four times. The time includes making room for the
 page. CPU time is that of the program, its pager and the lenders together.

@@ -144,23 +144,23 @@ def _swapping(area: Path) -> Run:
 
 
 def _slow_faults(lenders: Environment) -> Row:
-    """Random faults while pages leave: p99 beside three times the median and the time of a batch in order."""
+    """Random faults during eviction: p99 beside three times the median and the time of a batch in order."""
     row = Row("random faults, p99", "us", "≤ 1.00")
     for _ in range(ROUNDS):
         sample = _program("faults", REGION, PEAK_MIB, environment=lenders)
         row.floor.append(sample["bound_us"])
         row.weft.append(sample["p99_us"])
-    heading("faults while pages leave (floor: three medians and a batch)")
+    heading("faults during eviction (floor: three medians and a batch)")
     show(row)
     return row
 
 
 def _walks(lenders: Environment) -> list[Row]:
-    """The rates of walks while pages leave, beside a transfer over loopback.
+    """The rates of walks during eviction, beside a transfer over loopback.
 
     The bounds are 2 and 1.5 GB/s on a machine whose loopback moves 7.
     """
-    heading("walks while pages leave (floor: one transfer after the other)")
+    heading("walks during eviction (floor: one transfer after the other)")
     rows = {
         "read_gb_per_s": Row("a walk that reads", "GB/s", "≥ 0.29"),
         "changed_gb_per_s": Row("one that changes all", "GB/s", "≥ 0.21"),

@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { RECENT = 64, PLACES = 4096, PAGE_SHIFT = 12, NO_REGISTERS = 0, READS_AND_WRITES = 3 };
+enum { RECENT = 64, SLOTS = 4096, PAGE_SHIFT = 12, NO_REGISTERS = 0, READS_AND_WRITES = 3 };
 
 struct qemu_plugin_tb;
 struct qemu_plugin_insn;
@@ -27,17 +27,17 @@ __attribute__((visibility("default"))) int qemu_plugin_version = 1;
 static FILE *pages;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static uint64_t count;
-/* Each page with the count at which it was written, at the place that its number gives. */
-static struct { uint64_t page, at; } written[PLACES];
+/* Each page with the count at which it was written, in the slot that its number gives. */
+static struct { uint64_t page, at; } written[SLOTS];
 
 static void touched(unsigned cpu, uint32_t info, uint64_t address, void *data) {
     (void)cpu, (void)info, (void)data;
     uint64_t page = address >> PAGE_SHIFT;
-    unsigned place = page % PLACES;
-    if (written[place].page == page && count - written[place].at < RECENT) return;
+    unsigned slot = page % SLOTS;
+    if (written[slot].page == page && count - written[slot].at < RECENT) return;
     pthread_mutex_lock(&lock);
-    written[place].page = page;
-    written[place].at = ++count;
+    written[slot].page = page;
+    written[slot].at = ++count;
     fwrite(&page, sizeof page, 1, pages);
     pthread_mutex_unlock(&lock);
 }

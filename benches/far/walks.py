@@ -1,4 +1,4 @@
-"""Walks through a region while pages leave: `python -m benches.far.walks REGION MIB` prints JSON.
+"""Walks through a region during eviction: `python -m benches.far.walks REGION MIB` prints JSON.
 
 A quarter of the region may be in local memory. One walk reads every word, the other changes it, so that each page comes
 and goes. The rates count only what came from the lenders, or went back to them.

@@ -170,11 +170,11 @@ impl AsFd for Connection {
     }
 }
 
-/// The number of places on a counter page.
-pub const PLACES: usize = 4095;
-const COUNTER_PAGE_BYTES: usize = (PLACES + 1) * 16;
+/// The number of slots on a counter page.
+pub const SLOTS: usize = 4095;
+const COUNTER_PAGE_BYTES: usize = (SLOTS + 1) * 16;
 
-/// Page-aligned memory shared by two processes: one word for its creator, and places with two counters each.
+/// Page-aligned memory shared by two processes: one word for its creator, and slots with two counters each.
 #[derive(Debug)]
 pub struct CounterPage {
     base: *mut u8,
@@ -225,10 +225,10 @@ impl CounterPage {
         unsafe { &*self.base.cast::<AtomicU64>() }
     }
 
-    /// The two counters of a place.
-    pub fn place(&self, index: usize) -> (&AtomicU32, &AtomicU32) {
-        assert!(index < PLACES, "a slate has {PLACES} places");
-        // SAFETY: the index was checked; each place is sixteen aligned bytes of the mapping, only accessed as atomics.
+    /// The two counters of a slot.
+    pub fn slot(&self, index: usize) -> (&AtomicU32, &AtomicU32) {
+        assert!(index < SLOTS, "a counter page has {SLOTS} slots");
+        // SAFETY: the index was checked; each slot is sixteen aligned bytes of the mapping, only accessed as atomics.
         unsafe {
             let at = self.base.add((index + 1) * 16);
             (&*at.cast::<AtomicU32>(), &*at.add(4).cast::<AtomicU32>())
@@ -368,8 +368,8 @@ mod tests {
         let theirs =
             CounterPage::take(mine.descriptor().try_clone_to_owned().expect("a descriptor")).expect("it is one");
         mine.word().store(7, Ordering::SeqCst);
-        theirs.place(PLACES - 1).1.store(9, Ordering::SeqCst);
-        assert_eq!((theirs.word().load(Ordering::SeqCst), mine.place(PLACES - 1).1.load(Ordering::SeqCst)), (7, 9));
+        theirs.slot(SLOTS - 1).1.store(9, Ordering::SeqCst);
+        assert_eq!((theirs.word().load(Ordering::SeqCst), mine.slot(SLOTS - 1).1.load(Ordering::SeqCst)), (7, 9));
         let plain = memfd_create("plain", MemfdFlags::CLOEXEC).expect("memory");
         rustix::fs::ftruncate(&plain, COUNTER_PAGE_BYTES as u64).expect("memory");
         assert_eq!(CounterPage::take(plain).expect_err("it may shrink").kind(), io::ErrorKind::InvalidData);

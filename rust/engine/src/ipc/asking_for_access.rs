@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use weft_cuda::SharedMemory;
 use weft_sys::clock;
-use weft_sys::local_peer::{Connection, CounterPage, Credentials, PLACES, RECORD_BYTES_MAX};
+use weft_sys::local_peer::{Connection, CounterPage, Credentials, RECORD_BYTES_MAX, SLOTS};
 use weft_sys::readiness::{self, Interest};
 use weft_wire::{Code, Refusal};
 
@@ -103,7 +103,7 @@ pub fn granted(record: &[u8]) -> Option<Result<Granted, Refusal>> {
     if record.first() == Some(&GRANTED) && fixed.len() == GRANTED_BYTES && (tail.is_empty() || gpu.is_some()) {
         let short = |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
         let number = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
-        let slot = usize::try_from(short(1)).ok().filter(|slot| *slot < PLACES)?;
+        let slot = usize::try_from(short(1)).ok().filter(|slot| *slot < SLOTS)?;
         return Some(Ok(Granted {
             slot,
             gate: short(5),

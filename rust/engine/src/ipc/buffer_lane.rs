@@ -267,7 +267,7 @@ impl IpcLane {
     ) -> io::Result<Outcome> {
         let ranges: Vec<(u64, usize)> =
             ranges.iter().map(|range| (range.offset, attached.remote(range).length)).collect();
-        let (gate, inside) = self.local_peer.counter_page.place(attached.granted.slot);
+        let (gate, inside) = self.local_peer.counter_page.slot(attached.granted.slot);
         // The order matters as in `copy_by_kernel`.
         inside.fetch_add(1, Ordering::SeqCst);
         let copied = if gate.load(Ordering::SeqCst) != attached.granted.gate {
@@ -326,7 +326,7 @@ impl IpcLane {
         let (remotes, locals) = (remote.len() - 1, local.len() - 1);
         remote[remotes] = Remote { base: self.word_at, length: word.len() };
         local[locals] = Span::of(&mut word);
-        let (gate, inside) = self.local_peer.counter_page.place(attached.granted.slot);
+        let (gate, inside) = self.local_peer.counter_page.slot(attached.granted.slot);
         // Count this copy before reading the gate: then an owner that closes the gate either is noticed here or sees
         // this copy inside.
         inside.fetch_add(1, Ordering::SeqCst);

@@ -116,7 +116,7 @@ impl LocalPeer {
     }
 
     fn is_lent(&self, shown: &MappedBuffer) -> bool {
-        self.counter_page.place(shown.slot).0.load(Ordering::Acquire) == shown.gate
+        self.counter_page.slot(shown.slot).0.load(Ordering::Acquire) == shown.gate
     }
 }
 

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use weft_cuda::SharedMemory;
 use weft_sys::clock;
-use weft_sys::local_peer::{Connection, CounterPage, Credentials, PLACES, RECORD_BYTES_MAX};
+use weft_sys::local_peer::{Connection, CounterPage, Credentials, RECORD_BYTES_MAX, SLOTS};
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::{Interest, Poller, Ready, Waker};
 use weft_transport::{Bypass, Server};
@@ -230,7 +230,7 @@ impl Withdraw for Shared {
         for (token, client) in self.lock().iter_mut() {
             if let Some(slots) = client.slots.get(&right) {
                 for slot in slots {
-                    client.counter_page.place(*slot as usize).0.store(0, Ordering::SeqCst);
+                    client.counter_page.slot(*slot as usize).0.store(0, Ordering::SeqCst);
                 }
                 close_gates.push((Arc::clone(&client.counter_page), Arc::clone(&client.gone), slots.clone(), *token));
             }
@@ -238,7 +238,7 @@ impl Withdraw for Shared {
         for (counter_page, gone, slots, token) in close_gates {
             // A local peer that entered before the gate was closed stays counted until its copy is done or its process
             // ends.
-            while slots.iter().any(|slot| counter_page.place(*slot as usize).1.load(Ordering::SeqCst) > 0) {
+            while slots.iter().any(|slot| counter_page.slot(*slot as usize).1.load(Ordering::SeqCst) > 0) {
                 if gone.load(Ordering::SeqCst) {
                     break;
                 }
@@ -272,7 +272,7 @@ impl Shared {
         for client in self.lock().values_mut() {
             for (_, slots) in client.slots.extract_if(|right, _| ends(right)) {
                 for slot in &slots {
-                    client.counter_page.place(*slot as usize).0.store(0, Ordering::SeqCst);
+                    client.counter_page.slot(*slot as usize).0.store(0, Ordering::SeqCst);
                 }
                 client.free.extend(slots);
             }
@@ -392,7 +392,7 @@ impl Shared {
     /// Assigns a slot on the counter page. Returns the answer, and the descriptor to send with it.
     fn attach(&self, client: &mut Client, given: GrantedMemory) -> Result<(Vec<u8>, Option<OwnedFd>), Refusal> {
         let slot = client.take_slot()?;
-        let (gate, _) = client.counter_page.place(slot as usize);
+        let (gate, _) = client.counter_page.slot(slot as usize);
         // Slots are reused but gate numbers are not, so an old handle never fits a new buffer.
         client.gate_next = client.gate_next.wrapping_add(1).max(1);
         let number = client.gate_next;
@@ -428,8 +428,8 @@ impl Client {
         if let Some(slot) = self.free.pop() {
             return Ok(slot);
         }
-        if self.slot_next as usize == PLACES {
-            return Err(Refusal::new(Code::TooLarge, format!("{PLACES} buffers are attached on this connection")));
+        if self.slot_next as usize == SLOTS {
+            return Err(Refusal::new(Code::TooLarge, format!("{SLOTS} buffers are attached on this connection")));
         }
         self.slot_next += 1;
         Ok(self.slot_next - 1)
@@ -437,7 +437,7 @@ impl Client {
 
     fn shut_all(&self) {
         for slot in self.slots.values().flatten() {
-            self.counter_page.place(*slot as usize).0.store(0, Ordering::SeqCst);
+            self.counter_page.slot(*slot as usize).0.store(0, Ordering::SeqCst);
         }
     }
 
@@ -447,7 +447,7 @@ impl Client {
             self.slots
                 .values()
                 .flatten()
-                .any(|slot| self.counter_page.place(*slot as usize).1.load(Ordering::SeqCst) > 0)
+                .any(|slot| self.counter_page.slot(*slot as usize).1.load(Ordering::SeqCst) > 0)
         };
         while inside() && !self.connection.is_over() {
             if clock::now() >= until {
