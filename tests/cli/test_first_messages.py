@@ -47,8 +47,9 @@ def test_doctor_says_ready_only_if_nothing_is_missing() -> None:
 def test_up_leaves_only_the_scope_of_a_terminal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cgroup: str, systemd_run: str, last_words: tuple[str, ...]
 ) -> None:
-    (tmp_path / "cgroup").write_text(cgroup + "\n")
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/cgroup").write_text(cgroup + "\n")
     (tmp_path / "systemd-run").write_text(f"#!/bin/sh\n{systemd_run}\n")
     (tmp_path / "systemd-run").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert in_own_scope(tmp_path / "cgroup")[-2:] == last_words
+    assert in_own_scope(tmp_path)[-2:] == last_words

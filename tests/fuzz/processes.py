@@ -128,9 +128,9 @@ def read_cgroup(path: bytes) -> None:
     """The kernel refuses a newline in the name of a group."""
     table = b"0::/%s/session-1.slice\n" % path.translate(None, b"\0\n")[:_PATH_BYTES_MAX]
     Path("proc/self").mkdir(parents=True, exist_ok=True)
-    (cgroups := Path("proc/self/cgroup")).write_bytes(table)
+    Path("proc/self/cgroup").write_bytes(table)
     with patch.object(own_scope.subprocess, "run", side_effect=AssertionError("it is no scope")):
-        assert own_scope.in_own_scope(cgroups) == ()
+        assert own_scope.in_own_scope(Path.cwd()) == ()
     with suppress(NotSupported):
         parent_group(Path.cwd())
 

@@ -4,22 +4,21 @@ Desktop terminals and tmux put each shell into a scope. When the kernel OOM-kill
 all others. A node is the first to be killed, on purpose, and would take the owner's job in the same terminal with it.
 """
 
-import os
 import subprocess
 from pathlib import Path
 from typing import Final
+
+from weft.dataplane.cgroups import find_cgroups
 
 _SCOPE: Final = ("systemd-run", "--user", "--scope", "--quiet", "--collect", "--description=Weft")
 _TRY_S: Final = 5.0
 
 
-def in_own_scope(cgroups: Path = Path("/proc/self/cgroup")) -> tuple[str, ...]:
+def in_own_scope(root: Path = Path("/")) -> tuple[str, ...]:
     """The words before a command that run it in a new scope; none where that is not needed or not possible."""
-    try:
-        paths = [line.split(":", 2)[-1] for line in os.fsdecode(cgroups.read_bytes()).split("\n")]
-    except OSError:
-        return ()
-    if not any(map(_is_terminal_scope, paths)):
+    # systemd sees OOM kills only with cgroup v2.
+    own = next((group for group in find_cgroups(root) if group.is_version_2), None)
+    if own is None or not _is_terminal_scope(str(own.folder)):
         return ()
     # Scopes have an OOM policy since systemd 253. Before, they always continued.
     for words in ((*_SCOPE, "--property=OOMPolicy=continue", "--"), (*_SCOPE, "--")):
