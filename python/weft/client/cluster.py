@@ -581,13 +581,11 @@ def _reconnect(
     url: str,
     secret: bytes | None,
     holder: str | None,
-    token: str | None = None,
-    timeout_s: float = TIMEOUT_S,
-    origin: Origin | None = None,
+    token: str | None,
+    timeout_s: float,
+    origin: Origin | None,
 ) -> Cluster:
-    """Connect in the process that unpickles the cluster. Pickles of earlier versions have three arguments."""
-    if holder is not None and holder.startswith(f"{socket.gethostname()}:"):
-        holder = None  # Earlier versions pickled the default name too.
+    """Connect in the process that unpickles the cluster."""
     first, *others = config.coordinator_urls(os.environ, url)
     url = ",".join([first if origin is None else url_from(origin, first), *others])
     return connect(url, secret=current_secret(secret), token=token, holder=holder, timeout=timeout_s)
