@@ -14,8 +14,9 @@ const SMALL_PART: u64 = 16;
 /// It takes this part while it is [preferred](TierPolicy::prefers_tier).
 const LARGE_PART: u64 = 2;
 const THRASHING_MEMORY: Duration = Duration::from_secs(5);
-/// A round trip costs as much as trying LZ4 on so many pages, so a few that do not compress must not keep their neighbours remote.
-const THRASHING_MISSES_MAX: u32 = 16;
+/// Where compression matters, a few pages that do not compress must not keep LZ4 from their neighbours. Trying it on so many costs as
+/// much as a round trip.
+const MISSES_MAX: u32 = 16;
 /// Below this rate in bytes per second, compressing a page takes less time than sending what that saves.
 const SLOW_RATE: f64 = 150e6;
 /// The link's rate is that of the fastest of so many transfers. The others may have waited for a CPU.
@@ -104,16 +105,15 @@ impl TierPolicy {
 
     /// Which pages are compressed now.
     pub fn admission(&self, capacity: RemoteCapacity) -> Admission {
-        let misses_max = if self.is_thrashing() { THRASHING_MISSES_MAX } else { 1 };
         let bytes_max = match capacity {
             _ if !self.options.compresses => return Admission::None,
             RemoteCapacity::Full => return Admission::All,
             RemoteCapacity::Scarce => PAGE,
             RemoteCapacity::Ample if self.avoids_link() => PAGE,
             RemoteCapacity::Ample if self.is_thrashing() => 2 * SMALL_BYTES,
-            RemoteCapacity::Ample => SMALL_BYTES,
+            RemoteCapacity::Ample => return Admission::Sampled { bytes_max: SMALL_BYTES, misses_max: 1 },
         };
-        Admission::Sampled { bytes_max, misses_max }
+        Admission::Sampled { bytes_max, misses_max: MISSES_MAX }
     }
 
     /// How many of `limit` pages the tier may take while lenders have capacity for its oldest.

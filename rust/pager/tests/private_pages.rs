@@ -167,7 +167,9 @@ fn pages_that_bypassed_the_tier_are_compressed_when_capacity_runs_out() {
     let Some(private) = Private::open_with(1, &options) else { return };
     let random = |page: u64| (page + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let content = |page: u64| -> Vec<u8> {
-        let words = (0..PAGE as u64 / 8).map(|index| if index < 100 { random(random(page) ^ index) } else { 0 });
+        // Pages that do not compress must not keep their neighbours uncompressed.
+        let count = if page.is_multiple_of(32) { PAGE as u64 / 8 } else { 100 };
+        let words = (0..PAGE as u64 / 8).map(|index| if index < count { random(random(page) ^ index) } else { 0 });
         words.flat_map(u64::to_le_bytes).collect()
     };
     for first in (0..PAGES).step_by(512) {

@@ -150,18 +150,13 @@ impl Tier {
         self.used_pages() + self.incompressible.count() + pending < ceiling(limit)
     }
 
-    /// Which pages of a block would be compressed.
-    pub fn admission(&self, capacity: RemoteCapacity) -> Admission {
-        self.policy.admission(capacity)
-    }
-
-    /// The same for the next block, unless it bypasses the tier. A page with a home travels there uncompressed, so compressing it
+    /// Which pages of the next block are compressed, unless it bypasses the tier. A page with a home travels there uncompressed, so compressing it
     /// pays only if it refaults from the tier.
     pub fn admit(&mut self, capacity: RemoteCapacity) -> Option<Admission> {
         self.candidates = self.candidates.wrapping_add(1);
         let is_promising = self.misses < MISSES_MAX || self.candidates.is_multiple_of(SAMPLE_BLOCKS);
         let enters = capacity != RemoteCapacity::Ample || self.policy.prefers_tier() && is_promising;
-        enters.then(|| self.admission(capacity))
+        enters.then(|| self.policy.admission(capacity))
     }
 
     /// None of the `pages` of an admitted block compressed.
@@ -233,11 +228,6 @@ impl Tier {
         if end - first > 1 {
             self.scatter = self.scatter.saturating_sub((end - first) / BATCH_PAGES);
             self.note_readahead(first, end - first, limit);
-        } else if self.records.get(first).stamp != 0 {
-            self.scatter = SCATTER_MAX.min(self.scatter + 1);
-            if self.scatter > SCATTER_MAX / 2 {
-                self.policy.note_thrashing(clock::now());
-            }
         }
         // The record of a remote page stays: its fault is noted next, and needs to know when it was evicted.
         (first..end.min(self.records.end())).for_each(|page| self.remove(page));
@@ -289,6 +279,7 @@ impl Tier {
     pub fn note_near_fault(&mut self, page: u64, limit: u64) {
         if self.has(page) {
             let distance = self.entered.wrapping_sub(self.records.get(page).stamp).into();
+            self.note_refault();
             self.size.near_fault(distance, limit);
             self.refaults.note(page, distance, limit.saturating_sub(self.charged));
         }
@@ -305,6 +296,7 @@ impl Tier {
             // the next scan from the eviction policy.
             return;
         }
+        self.note_refault();
         if has_passed {
             let distance = self.entered.wrapping_sub(stamp).into();
             // Otherwise the page would have been evicted without a tier too.
@@ -315,6 +307,13 @@ impl Tier {
         } else {
             self.size.far_fault(self.evicted.wrapping_sub(stamp).into(), waited_us, self.ratio(), limit);
             self.refaults.note(page, u64::MAX, limit.saturating_sub(self.charged));
+        }
+    }
+
+    fn note_refault(&mut self) {
+        self.scatter = SCATTER_MAX.min(self.scatter + 1);
+        if self.scatter > SCATTER_MAX / 2 {
+            self.policy.note_thrashing(clock::now());
         }
     }
 
@@ -466,7 +465,10 @@ mod tests {
         let admits_after_refaults = |run: u64| {
             let mut tier = tier(false);
             (0..64).for_each(|block| tier.note_passed(block, u64::MAX));
-            (0..4096).step_by(run as usize).for_each(|page| tier.arrived(page, page + run, LIMIT));
+            for page in (0..4096).step_by(run as usize) {
+                tier.arrived(page, page + run, LIMIT);
+                tier.note_far_fault(page, 50, run == 1, LIMIT);
+            }
             tier.admit(RemoteCapacity::Ample).is_some()
         };
         assert_eq!([1, 64].map(admits_after_refaults), [true, false]);

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use weft_page_store::RemoteCapacity;
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
@@ -41,18 +40,15 @@ impl Evictor {
     /// Frees capacity on the lenders by compressing pages there, if it runs out. Returns whether there was work to do.
     pub(super) fn repack(&self, local: &LocalMemory) -> bool {
         let is_paused = self.refused_at.get().is_some_and(|refused| clock::since(refused) < WRITE_BACK_PAUSE);
-        let Some(admission) = local.tier().filter(|_| !is_paused).map(|tier| tier.admission(RemoteCapacity::Scarce))
-        else {
+        if is_paused || local.compressed.is_none() {
             return false;
-        };
+        }
         let mut sink = local.before_flush(|| self.sink.lock_unpoisoned());
         let deadline = clock::now() + self.target.fault_deadline();
-        sink.as_mut()
-            .map_or(Some(false), |sink| sink.repack(admission, self.target.dialers(), deadline))
-            .unwrap_or_else(|| {
-                self.refused_at.set(Some(clock::now()));
-                false
-            })
+        sink.as_mut().map_or(Some(false), |sink| sink.repack(self.target.dialers(), deadline)).unwrap_or_else(|| {
+            self.refused_at.set(Some(clock::now()));
+            false
+        })
     }
 
     /// Sends the compressed pages of `first..end` home, and returns how many were evicted.

@@ -25,11 +25,10 @@ const STEP_PAGES: u64 = 256;
 
 impl PrivateSink {
     /// Frees capacity by compressing some pages. Returns whether there was work to do; `None` if it failed.
-    pub(super) fn repack_some(&self, admission: Admission, dialers: &Arc<Dialers>, deadline: Instant) -> Option<bool> {
+    pub(super) fn repack_some(&self, dialers: &Arc<Dialers>, deadline: Instant) -> Option<bool> {
         let (pages, ids): (Vec<u64>, Vec<SlotId>) = next_uncompressed(&mut self.0.table()).into_iter().unzip();
         let Some(&first) = pages.first() else { return Some(false) };
-        let repacked =
-            self.fetch(&pages, dialers, deadline).and_then(|it| self.rewrite(&ids, &it, admission, deadline));
+        let repacked = self.fetch(&pages, dialers, deadline).and_then(|it| self.rewrite(&ids, &it, deadline));
         let mut table = self.0.table();
         ids.into_iter().for_each(|id| table.release(id));
         if repacked.is_none() {
@@ -52,9 +51,9 @@ impl PrivateSink {
     }
 
     /// Moves those of the slots whose `content` compresses to new sectors.
-    fn rewrite(&self, ids: &[SlotId], content: &[u8], admission: Admission, deadline: Instant) -> Option<()> {
+    fn rewrite(&self, ids: &[SlotId], content: &[u8], deadline: Instant) -> Option<()> {
         let (mut compressor, mut buffer) = (BlockCompressor::default(), self.0.buffer.lock_unpoisoned());
-        compressor.compress(content.chunks(PAGE).enumerate(), admission);
+        compressor.compress(content.chunks(PAGE).enumerate(), Admission::All);
         buffer.clear();
         let packed: Vec<_> =
             compressor.admitted().map(|(index, bytes)| (ids[index], buffer.push(bytes), bytes.len())).collect();

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use weft_page_io::Dialers;
 use weft_page_io::page_source::PageSink;
-use weft_page_store::Admission;
 
 use crate::private_pages::storing::PrivateSink;
 
@@ -43,9 +42,9 @@ impl Sink {
     }
 
     /// If capacity runs out, frees some by compressing pages. Returns whether there was work to do; `None` if it failed.
-    pub fn repack(&self, admission: Admission, dialers: &Arc<Dialers>, deadline: Instant) -> Option<bool> {
+    pub fn repack(&self, dialers: &Arc<Dialers>, deadline: Instant) -> Option<bool> {
         let short = self.private().filter(|sink| sink.0.refusal().is_some() && sink.0.is_nearly_full());
-        short.map_or(Some(false), |sink| sink.repack_some(admission, dialers, deadline))
+        short.map_or(Some(false), |sink| sink.repack_some(dialers, deadline))
     }
 
     /// Changed pages may need capacity soon: asks for it, if there is none, and does not wait.
