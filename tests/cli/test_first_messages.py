@@ -48,6 +48,7 @@ def test_up_leaves_only_the_scope_of_a_terminal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cgroup: str, systemd_run: str, last_words: tuple[str, ...]
 ) -> None:
     (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / f"sys/fs/cgroup{cgroup.removeprefix('0::')}").mkdir(parents=True)
     (tmp_path / "proc/self/cgroup").write_text(cgroup + "\n")
     (tmp_path / "systemd-run").write_text(f"#!/bin/sh\n{systemd_run}\n")
     (tmp_path / "systemd-run").chmod(0o755)
