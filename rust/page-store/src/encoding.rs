@@ -8,8 +8,6 @@ use twox_hash::XxHash3_64;
 use weft_page_io::codec::{Compressor, decompress};
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
-use crate::tier_policy::Admission;
-
 /// Where LZ4 does not pay, it is tried on one page in so many. The period is prime, so that it follows no column.
 const SAMPLE_PAGES: u32 = 31;
 
@@ -26,6 +24,32 @@ fn seed() -> u64 {
         let _ = SEED.compare_exchange(0, RandomState::new().hash_one(0) | 1, Relaxed, Relaxed);
     }
     SEED.load(Relaxed)
+}
+
+/// Which pages are compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// None.
+    None,
+    /// Those that can be bit-packed, and those that LZ4 shrinks enough.
+    Sampled {
+        /// What is enough.
+        bytes_max: usize,
+        /// After so many pages in a row on which LZ4 did not pay, it is tried only on samples.
+        misses_max: u32,
+    },
+    /// All that shrink.
+    All,
+}
+
+impl Admission {
+    /// Nearly all that shrink, at little cost for content that does not.
+    pub const COMPRESSIBLE: Self = Self::up_to(PAGE);
+
+    /// A few pages that do not compress must not keep LZ4 from their neighbours. Trying it on 16 costs as much as a round trip.
+    pub(crate) const fn up_to(bytes_max: usize) -> Self {
+        Self::Sampled { bytes_max, misses_max: 16 }
+    }
 }
 
 /// Compresses one block at a time.

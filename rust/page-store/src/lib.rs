@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  evicted page ──► BlockCompressor ──► Tier ──► SectorBuffer ──► Write ──► Regions ──► Read
-//!        └── if the TierPolicy does not admit it ────────────────────▲
+//!        └── if it is not admitted ──────────────────────────────────▲
 //! ```
 //!
 //! The [`Tier`] holds compressed pages in local memory. Pages that have no home go on to temporary [`Regions`], in
@@ -18,10 +18,10 @@ mod tier;
 mod tier_policy;
 mod write;
 
-pub use encoding::{BlockCompressor, checksum, expand};
+pub use encoding::{Admission, BlockCompressor, checksum, expand};
 pub use read::Read;
 pub use reader::Reader;
 pub use regions::{Region, RegionWriter, Regions};
 pub use tier::{Entry, Index, Tier, slot_of};
-pub use tier_policy::{Admission, RemoteCapacity, TierPolicy};
+pub use tier_policy::{RemoteCapacity, TierPolicy};
 pub use write::{SectorBuffer, Write};

@@ -1,4 +1,6 @@
-//! Decides which evicted pages are compressed, and how much of the budget the tier takes.
+//! Decides by thresholds which evicted pages are compressed, and how much of the budget the tier takes.
+//!
+//! That suits a job, whose pages stay compressed on lenders. A region's pager measures costs instead ([`weft_paging::tier_admission`]).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -7,36 +9,19 @@ use weft_page_io::IoOptions;
 use weft_sys::clock;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
+use crate::encoding::Admission;
+
 /// On a fast link, sending a page is cheaper than compressing it, unless it shrinks to this size.
 const SMALL_BYTES: usize = PAGE / 4;
 /// The tier takes this part of the budget on a fast link. More would cause more faults than it saves.
 const SMALL_PART: u64 = 16;
-/// It takes this part while it is [preferred](TierPolicy::prefers_tier).
+/// It takes this part on a slow link, and for a while after thrashing, where each remote page costs a round trip.
 const LARGE_PART: u64 = 2;
 const THRASHING_MEMORY: Duration = Duration::from_secs(5);
-/// Where compression matters, a few pages that do not compress must not keep LZ4 from their neighbours. Trying it on so many costs as
-/// much as a round trip.
-const MISSES_MAX: u32 = 16;
 /// Below this rate in bytes per second, compressing a page takes less time than sending what that saves.
 const SLOW_RATE: f64 = 150e6;
 /// The link's rate is that of the fastest of so many transfers. The others may have waited for a CPU.
 const RATES_KEPT: usize = 32;
-
-/// Which pages are compressed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
-    /// None.
-    None,
-    /// Those that can be bit-packed, and those that LZ4 shrinks enough.
-    Sampled {
-        /// What is enough.
-        bytes_max: usize,
-        /// After so many pages in a row on which LZ4 did not pay, it is tried only on samples.
-        misses_max: u32,
-    },
-    /// All that shrink.
-    All,
-}
 
 /// Whether lenders take more pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,8 +59,7 @@ impl TierPolicy {
         self.rates.iter().any(|rate| *rate >= SLOW_RATE)
     }
 
-    /// Whether many in a row were not.
-    pub fn is_link_slow(&self) -> bool {
+    fn is_link_slow(&self) -> bool {
         self.rates.len() == RATES_KEPT && !self.is_link_fast()
     }
 
@@ -94,31 +78,25 @@ impl TierPolicy {
         self.thrashed.take_if(|at| clock::since(*at) > THRASHING_MEMORY);
     }
 
-    /// Whether a page in the tier costs less than one on a lender.
-    pub fn prefers_tier(&self) -> bool {
-        self.avoids_link() || self.is_thrashing()
-    }
-
     fn avoids_link(&self) -> bool {
         self.options.always_compresses || self.is_link_slow()
     }
 
     /// Which pages are compressed now.
     pub fn admission(&self, capacity: RemoteCapacity) -> Admission {
-        let bytes_max = match capacity {
-            _ if !self.options.compresses => return Admission::None,
-            RemoteCapacity::Full => return Admission::All,
-            RemoteCapacity::Scarce => PAGE,
-            RemoteCapacity::Ample if self.avoids_link() => PAGE,
-            RemoteCapacity::Ample if self.is_thrashing() => 2 * SMALL_BYTES,
-            RemoteCapacity::Ample => return Admission::Sampled { bytes_max: SMALL_BYTES, misses_max: 1 },
-        };
-        Admission::Sampled { bytes_max, misses_max: MISSES_MAX }
+        match capacity {
+            _ if !self.options.compresses => Admission::None,
+            RemoteCapacity::Full => Admission::All,
+            RemoteCapacity::Scarce => Admission::COMPRESSIBLE,
+            RemoteCapacity::Ample if self.avoids_link() => Admission::COMPRESSIBLE,
+            RemoteCapacity::Ample if self.is_thrashing() => Admission::up_to(2 * SMALL_BYTES),
+            RemoteCapacity::Ample => Admission::Sampled { bytes_max: SMALL_BYTES, misses_max: 1 },
+        }
     }
 
     /// How many of `limit` pages the tier may take while lenders have capacity for its oldest.
     pub fn pages_max(&self, limit: u64) -> u64 {
-        limit / if self.prefers_tier() { LARGE_PART } else { SMALL_PART }
+        limit / if self.avoids_link() || self.is_thrashing() { LARGE_PART } else { SMALL_PART }
     }
 }
 

@@ -138,7 +138,7 @@ impl Options {
         self.io().limits()
     }
 
-    pub(crate) fn io(&self) -> IoOptions {
+    fn io(&self) -> IoOptions {
         let Self { buffer_bytes, fault_deadline, outage_timeout, spin, compresses, always_compresses, .. } = *self;
         IoOptions { buffer_bytes, fault_deadline, outage_timeout, spin, compresses, always_compresses }
     }

@@ -6,8 +6,8 @@
 //! ([`readahead`]), which fetched pages are stale ([`inflight`]), which pages are here ([`residency`]) and which are evicted
 //! first ([`eviction`]), what was written and not yet sent home ([`written_ranges`]), which node owns a page
 //! ([`directory`]) and how pagers agree on that ([`sharing`]), how long it all took ([`statistics`]), in which order pages were touched ([`touch_order`]), how much
-//! of local memory holds compressed pages ([`tier_size`]), where evicted content is ([`slots`], [`sectors`]), and
-//! where in a window arrays are ([`array_space`]).
+//! of local memory holds compressed pages ([`tier_size`]) and which pages are worth it ([`tier_admission`]),
+//! where evicted content is ([`slots`], [`sectors`]), and where in a window arrays are ([`array_space`]).
 
 #![forbid(unsafe_code)]
 
@@ -27,6 +27,7 @@ pub mod sharing;
 pub mod slots;
 pub mod statistics;
 pub mod stripes_and_bands;
+pub mod tier_admission;
 pub mod tier_size;
 pub mod touch_order;
 pub mod written_ranges;

@@ -22,7 +22,6 @@
 //!   After that, pages stay in the window, which exceeds its budget.
 
 mod incompressible;
-mod read_rate;
 mod records;
 mod refaults;
 pub(crate) mod tier;

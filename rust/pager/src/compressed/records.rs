@@ -15,6 +15,8 @@ pub(super) struct Record {
     /// worst misleads the tier's size for one fault.
     pub stamp: u32,
     pub has_passed: bool,
+    /// Whether the page last returned to the window alone, and not by readahead.
+    pub has_faulted: bool,
 }
 
 /// A record for every page. It takes memory only where pages have entered, because a window may be far larger than the
@@ -28,10 +30,11 @@ impl Records {
             self.0.get((page / CHUNK_PAGES) as usize).and_then(|chunk| chunk.get((page % CHUNK_PAGES) as usize));
         let [index, len, stamp] = words.copied().unwrap_or_default();
         let entry = (len != 0).then_some(Entry { index, len: len as u16 });
-        Record { entry, stamp, has_passed: len == 0 && index != 0 }
+        let flags = if entry.is_none() { index } else { 0 };
+        Record { entry, stamp, has_passed: flags & 1 != 0, has_faulted: flags & 2 != 0 }
     }
 
-    pub fn set(&mut self, page: u64, Record { entry, stamp, has_passed }: Record) {
+    pub fn set(&mut self, page: u64, Record { entry, stamp, has_passed, has_faulted }: Record) {
         let index = (page / CHUNK_PAGES) as usize;
         if self.0.len() <= index {
             self.0.resize(index + 1, Vec::new());
@@ -41,7 +44,7 @@ impl Records {
         }
         self.0[index][(page % CHUNK_PAGES) as usize] = match entry {
             Some(entry) => [entry.index, entry.len.into(), stamp],
-            None => [has_passed.into(), 0, stamp],
+            None => [u32::from(has_passed) | u32::from(has_faulted) << 1, 0, stamp],
         };
     }
 

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_page_io::IoOptions;
 use weft_page_io::codec::CopyBuffer;
-use weft_page_store::{Admission, Index, RemoteCapacity, TierPolicy};
+use weft_page_store::Index;
 use weft_paging::PAGE_BYTES;
+use weft_paging::faults::Fault;
 use weft_paging::page_bits::{bits_of, first_of};
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
+use weft_paging::tier_admission::{Candidate, CostModel};
 use weft_paging::tier_size::TierSize;
-use weft_sys::clock;
 
 use crate::compressed::incompressible::Incompressible;
-use crate::compressed::read_rate::ReadRate;
 use crate::compressed::records::{Record, Records};
 use crate::compressed::refaults::Refaults;
 use crate::residency::budget::Budget;
@@ -23,16 +22,6 @@ const RECORD_BYTES: u64 = 24;
 /// This part of the budget stays uncompressed in any case, and at least 4 MiB: capacity for all that the fault threads fetch at a time.
 const UNCOMPRESSED_PART_MIN: u64 = 8;
 const UNCOMPRESSED_PAGES_MIN: u64 = 1024;
-/// A transfer of fewer pages says little about the link's rate. So many in one read take as long as one fault.
-const BATCH_PAGES: u64 = 16;
-/// The window is thrashing above half of this score.
-const SCATTER_MAX: u64 = 128;
-/// What a page costs more on a slow link than in the tier, at least.
-const SLOW_PAGE_US: f64 = 27.0;
-/// After this many consecutive pages that did not compress, only one of so many blocks is tried. Each try costs a hand-over to
-/// another thread.
-const MISSES_MAX: u64 = 1024;
-const SAMPLE_BLOCKS: u32 = 13;
 
 /// A copy of a compressed page.
 pub(crate) struct Copied<'a> {
@@ -51,7 +40,6 @@ struct Sending {
 /// The compressed pages of one window. Its lock is taken after all others.
 pub(crate) struct Tier {
     pages: weft_page_store::Tier,
-    policy: TierPolicy,
     records: Records,
     /// The pages that their lenders do not have, by block, and their number.
     changed: BTreeMap<u32, u64>,
@@ -63,14 +51,10 @@ pub(crate) struct Tier {
     /// Whether a flush is under way, so that changed pages may not enter.
     is_flushing: bool,
     size: TierSize,
-    /// Rises while evicted pages return one by one, and falls while they return in batches.
-    scatter: u64,
-    /// Pages that were tried since the last one that compressed, and blocks that were candidates meanwhile.
-    misses: u64,
-    candidates: u32,
+    costs: CostModel,
+    admits_all: bool,
     /// Whether lenders hold compressed pages, whose reads say nothing about the link's bandwidth.
     has_sent_packed: bool,
-    read_rate: ReadRate,
     /// The pages of the budget that it has taken.
     charged: u64,
     incompressible: Incompressible,
@@ -78,10 +62,10 @@ pub(crate) struct Tier {
 }
 
 impl Tier {
-    pub fn new(options: &IoOptions) -> Self {
+    /// An empty tier. Unless it `admits_all`, blocks bypass it where their lenders are cheaper.
+    pub fn new(admits_all: bool) -> Self {
         Self {
             pages: weft_page_store::Tier::default(),
-            policy: TierPolicy::new(options),
             records: Records::default(),
             changed: BTreeMap::new(),
             changed_count: 0,
@@ -90,11 +74,9 @@ impl Tier {
             sending: Vec::new(),
             is_flushing: false,
             size: TierSize::default(),
-            scatter: 0,
-            misses: 0,
-            candidates: 0,
+            costs: CostModel::default(),
+            admits_all,
             has_sent_packed: false,
-            read_rate: ReadRate::default(),
             charged: 0,
             incompressible: Incompressible::default(),
             refaults: Refaults::default(),
@@ -150,36 +132,37 @@ impl Tier {
         self.used_pages() + self.incompressible.count() + pending < ceiling(limit)
     }
 
-    /// Which pages of the next block are compressed, unless it bypasses the tier. A page with a home travels there uncompressed, so compressing it
-    /// pays only if it refaults from the tier.
-    pub fn admit(&mut self, capacity: RemoteCapacity) -> Option<Admission> {
-        self.candidates = self.candidates.wrapping_add(1);
-        let is_promising = self.misses < MISSES_MAX || self.candidates.is_multiple_of(SAMPLE_BLOCKS);
-        let enters = capacity != RemoteCapacity::Ample || self.policy.prefers_tier() && is_promising;
-        enters.then(|| self.policy.admission(capacity))
+    /// Whether `pages` of a block are worth compressing, if they could go to their lenders as well. With `packs`, those store
+    /// pages of the tier compressed.
+    pub fn admits(&mut self, block: u32, pages: u64, changed: u64, packs: bool, limit: u64) -> bool {
+        let faulted = bits_of(pages).filter(|index| self.records.get(first_of(block) + u64::from(*index)).has_faulted);
+        let (faulted, modified) = (faulted.count() as u32, (pages & changed).count_ones());
+        let is_full = self.used_pages() >= self.wanted_pages(limit) / 8 * 7;
+        let candidate = Candidate { pages: pages.count_ones(), modified, faulted };
+        self.admits_all || self.costs.admits(candidate, is_full, packs)
+    }
+
+    /// `pages` were compressed to `bytes` and inserted in this time.
+    pub fn note_compressed(&mut self, pages: u64, bytes: u64, took: Duration) {
+        self.costs.compressed(pages, bytes, took);
     }
 
     /// None of the `pages` of an admitted block compressed.
     pub fn note_incompressible(&mut self, pages: u64) {
-        self.misses += pages;
+        self.costs.did_not_compress(pages);
     }
 
     /// A lender has returned `pages` in this time.
     pub fn note_read(&mut self, pages: u32, took: Duration) {
-        if u64::from(pages) >= BATCH_PAGES
-            && !self.has_sent_packed
-            && let Some((bytes, busy)) = self.read_rate.note(u64::from(pages) * PAGE_BYTES, took, clock::now())
-        {
-            self.policy.note_transfer(bytes, busy);
+        if pages == 1 || !self.has_sent_packed {
+            self.costs.read(pages.into(), took);
         }
     }
 
     /// Lenders have taken `bytes` in this time, which `are_packed` compressed pages or not.
     pub fn note_written(&mut self, bytes: u64, are_packed: bool, took: Duration) {
         self.has_sent_packed |= are_packed;
-        if bytes >= BATCH_PAGES * PAGE_BYTES {
-            self.policy.note_transfer(bytes, took);
-        }
+        self.costs.wrote(bytes / PAGE_BYTES, took);
     }
 
     /// Whether changed pages may enter.
@@ -199,9 +182,8 @@ impl Tier {
             let page = first_of(block) + index as u64;
             self.remove(page);
             let Ok(entry) = self.pages.push(page, compressed) else { break };
-            self.records.set(page, Record { entry: Some(entry), stamp: self.entered, has_passed: false });
+            self.records.set(page, Record { entry: Some(entry), stamp: self.entered, ..Record::default() });
             inserted |= 1 << index;
-            self.misses = 0;
         }
         if inserted & changed != 0 {
             *self.changed.entry(block).or_default() |= inserted & changed;
@@ -225,23 +207,28 @@ impl Tier {
 
     /// Pages `first..end` are in the window now.
     pub fn arrived(&mut self, first: u64, end: u64, limit: u64) {
-        if end - first > 1 {
-            self.scatter = self.scatter.saturating_sub((end - first) / BATCH_PAGES);
+        let (before, is_alone) = (self.pages(), end - first == 1);
+        if !is_alone {
             self.note_readahead(first, end - first, limit);
         }
-        // The record of a remote page stays: its fault is noted next, and needs to know when it was evicted.
-        (first..end.min(self.records.end())).for_each(|page| self.remove(page));
+        for page in first..end.min(self.records.end()) {
+            let record = self.records.get(page);
+            self.remove(page);
+            if record.stamp != 0 {
+                // The fault on a remote page is noted next, and needs to know when it was evicted.
+                let kept = if record.entry.is_none() { record } else { Record::default() };
+                self.records.set(page, Record { has_faulted: is_alone, ..kept });
+            }
+        }
+        self.costs.removed(before - self.pages(), 0);
     }
 
-    /// Grows for `pages` that return together over a slow link. On a fast one, such pages bypass the tier, and say nothing about its
-    /// size. The first stands for all: neighbours were mostly evicted together.
+    /// Grows for `pages` that return together from a lender that is slower than the tier. If it is faster, such pages bypass the
+    /// tier, and say nothing about its size. The first stands for all: neighbours were mostly evicted together.
     fn note_readahead(&mut self, first: u64, pages: u64, limit: u64) {
-        if let Record { entry: None, stamp: stamp @ 1.., has_passed: false } = self.records.get(first)
-            && self.policy.is_link_slow()
-        {
-            let age = self.evicted.wrapping_sub(stamp).into();
-            self.size.far_return(age, pages as f64 * SLOW_PAGE_US, self.ratio(), limit);
-        }
+        let Record { entry: None, stamp: stamp @ 1.., has_passed: false, .. } = self.records.get(first) else { return };
+        let saved_us = (self.costs.lender_us() - self.costs.tier_us()).max(0.0);
+        self.size.far_return(self.evicted.wrapping_sub(stamp).into(), pages as f64 * saved_us, self.ratio(), limit);
     }
 
     /// The program dropped pages `first..end`.
@@ -249,7 +236,8 @@ impl Tier {
         for page in first..end.min(self.records.end()) {
             self.remove(page);
             // How the old content was used says nothing about the next.
-            if self.records.get(page).stamp != 0 {
+            let record = self.records.get(page);
+            if record.stamp != 0 || record.has_faulted {
                 self.records.set(page, Record::default());
             }
         }
@@ -264,7 +252,6 @@ impl Tier {
     /// Gives unused memory back to the kernel, and tells the budget of the rest, and of the pages that are in use.
     pub fn charge(&mut self, budget: &Budget) {
         self.pages.trim(&self.records);
-        self.policy.expire();
         let pages = self.pages.memory_pages() + self.pages() * RECORD_BYTES / PAGE_BYTES;
         let before = std::mem::replace(&mut self.charged, pages);
         if pages > before {
@@ -279,24 +266,23 @@ impl Tier {
     pub fn note_near_fault(&mut self, page: u64, limit: u64) {
         if self.has(page) {
             let distance = self.entered.wrapping_sub(self.records.get(page).stamp).into();
-            self.note_refault();
             self.size.near_fault(distance, limit);
             self.refaults.note(page, distance, limit.saturating_sub(self.charged));
         }
     }
 
     /// A fault has waited for a page from a lender. If the page was not read `alone`, the size was adjusted when it arrived.
-    pub fn note_far_fault(&mut self, page: u64, waited_us: u64, alone: bool, limit: u64) {
-        let Record { entry: None, stamp: stamp @ 1.., has_passed } = self.records.get(page) else {
+    pub fn note_far_fault(&mut self, fault: &Fault, waited_us: u64, alone: bool, limit: u64) {
+        let (page, waited_us) = (fault.page, if alone { self.costs.faulted(fault.thread, waited_us) } else { 0 });
+        let Record { entry: None, stamp: stamp @ 1.., has_passed, has_faulted } = self.records.get(page) else {
             return;
         };
-        self.records.set(page, Record::default());
+        self.records.set(page, Record { has_faulted, ..Record::default() });
         if !alone {
             // The page arrived with its neighbours, usually in a scan. Keeping it would keep its block resident, and hide
             // the next scan from the eviction policy.
             return;
         }
-        self.note_refault();
         if has_passed {
             let distance = self.entered.wrapping_sub(stamp).into();
             // Otherwise the page would have been evicted without a tier too.
@@ -307,13 +293,6 @@ impl Tier {
         } else {
             self.size.far_fault(self.evicted.wrapping_sub(stamp).into(), waited_us, self.ratio(), limit);
             self.refaults.note(page, u64::MAX, limit.saturating_sub(self.charged));
-        }
-    }
-
-    fn note_refault(&mut self) {
-        self.scatter = SCATTER_MAX.min(self.scatter + 1);
-        if self.scatter > SCATTER_MAX / 2 {
-            self.policy.note_thrashing(clock::now());
         }
     }
 
@@ -406,6 +385,7 @@ impl Tier {
             self.remove(page);
             self.records.set(page, Record { stamp: self.evicted, ..Record::default() });
         }
+        self.costs.removed(0, unchanged.count_ones().into());
         self.evicted = self.evicted.wrapping_add(unchanged.count_ones());
         unchanged.count_ones().into()
     }
@@ -417,8 +397,7 @@ impl Tier {
 
     fn wanted_pages(&self, limit: u64) -> u64 {
         // A tier at its ceiling would turn pages away, and keep older ones.
-        let wanted = if self.policy.prefers_tier() { self.size.pages(limit) } else { self.policy.pages_max(limit) };
-        wanted.min(ceiling(limit) / 8 * 7)
+        self.size.pages(limit).min(ceiling(limit) / 8 * 7)
     }
 
     /// How many pages it holds in the memory of one.
@@ -456,27 +435,13 @@ mod tests {
 
     const LIMIT: u64 = 4096;
 
-    fn tier(always_compresses: bool) -> Tier {
-        Tier::new(&IoOptions { compresses: true, always_compresses, ..IoOptions::default() })
-    }
-
-    #[test]
-    fn on_a_fast_link_only_pages_that_refault_one_by_one_are_compressed() {
-        let admits_after_refaults = |run: u64| {
-            let mut tier = tier(false);
-            (0..64).for_each(|block| tier.note_passed(block, u64::MAX));
-            for page in (0..4096).step_by(run as usize) {
-                tier.arrived(page, page + run, LIMIT);
-                tier.note_far_fault(page, 50, run == 1, LIMIT);
-            }
-            tier.admit(RemoteCapacity::Ample).is_some()
-        };
-        assert_eq!([1, 64].map(admits_after_refaults), [true, false]);
+    fn fault() -> Fault {
+        Fault { page: 0, write: false, thread: 1, since: weft_sys::clock::now() }
     }
 
     #[test]
     fn changed_page_that_could_not_be_sent_is_offered_again_after_the_others() {
-        let mut tier = tier(true);
+        let mut tier = Tier::new(false);
         tier.insert(0, (0..2).map(|index| (index, &[1; 100][..])), 0b01);
         assert_eq!((tier.oldest(1, 1), tier.changed_blocks()), (vec![(0, 0b01)], vec![(0, 0b01)]));
         assert_eq!(tier.release(0, 0b01), 0);
@@ -485,23 +450,23 @@ mod tests {
 
     /// The pages of a block that stay resident after it was evicted, and a fault fetched `pages` of it at once.
     fn in_use_after_refault(pages: u64) -> u64 {
-        let mut tier = tier(true);
+        let mut tier = Tier::new(false);
         tier.note_passed(0, u64::MAX);
         tier.arrived(0, pages, LIMIT);
-        tier.note_far_fault(0, 50, pages == 1, LIMIT);
+        tier.note_far_fault(&fault(), 50, pages == 1, LIMIT);
         tier.in_use(0, LIMIT)
     }
 
     /// The size that a tier of this many blocks wants after many pages that bypassed it were needed again at once.
     fn wanted_after_refaults(blocks: u32) -> u64 {
-        let mut tier = tier(true);
+        let mut tier = Tier::new(false);
         for block in 1..=blocks {
             tier.insert(block, (0..BLOCK_PAGES as usize).map(|index| (index, &[1; 2000][..])), 0);
         }
         for _ in 0..1000 {
             tier.note_passed(0, 1);
             tier.arrived(0, 1, LIMIT);
-            tier.note_far_fault(0, 50, true, LIMIT);
+            tier.note_far_fault(&fault(), 50, true, LIMIT);
         }
         tier.wanted_pages(LIMIT)
     }

@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use weft_page_io::spawn;
 use weft_page_removal::span_at;
-use weft_page_store::{BlockCompressor, RemoteCapacity};
+use weft_page_store::BlockCompressor;
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::page_bits::{bits_between, bridged, runs_of};
@@ -208,6 +208,12 @@ impl Evictor {
         self.uses_tier && local.tier().is_some_and(|tier| tier.has_capacity(pending, local.budget.limit()))
     }
 
+    /// Whether compressing `pages` of a block costs less than leaving them to their lenders.
+    pub(super) fn tier_admits(&self, local: &LocalMemory, block: u32, pages: u64, changed: u64) -> bool {
+        let packs = self.target.mode() == RegionMode::Private && changed != 0;
+        local.tier().is_some_and(|mut tier| tier.admits(block, pages, changed, packs, local.budget.limit()))
+    }
+
     /// Tells the tier of pages that had to make room, and may have passed it by. Faults on them show that it is too large.
     pub(super) fn note_passed(&self, local: &LocalMemory, block: u32, pages: u64) {
         if let Some(mut tier) = local.tier().filter(|_| pages != 0 && self.uses_tier) {
@@ -236,12 +242,11 @@ impl Evictor {
                 continue;
             }
             let events = self.target.counters().events.get();
-            let fits = self.tier_has_capacity(local, 0);
-            let admission = local.tier().filter(|_| fits).and_then(|mut tier| tier.admit(RemoteCapacity::Ample));
-            let compressor = admission.map(|admission| {
+            let enters = self.tier_has_capacity(local, 0) && self.tier_admits(local, block, pages, 0);
+            let compressed = enters.then(|| {
                 let mut compressor = self.spare_compressors.borrow_mut().pop().unwrap_or_default();
-                compress_in_window(&self.target, local, (block, pages), &mut compressor, admission);
-                compressor
+                let took = compress_in_window(&self.target, local, (block, pages), &mut compressor);
+                (compressor, took)
             });
             let window = self.target.settled(|| self.target.addresses());
             // Each system call interrupts all CPUs that run the program, so one call also covers the missing pages in between.
@@ -264,11 +269,13 @@ impl Evictor {
                 }
             }
             // If the program has moved the window meanwhile, other memory may have been read.
-            if let Some(compressor) = compressor.as_ref().filter(|_| self.target.counters().events.get() == events) {
-                enter_tier(&self.target, (block, pages), compressor, 0);
+            if let Some((compressor, took)) =
+                compressed.as_ref().filter(|_| self.target.counters().events.get() == events)
+            {
+                enter_tier(&self.target, (block, pages), compressor, 0, *took);
                 local.charge_tier();
             }
-            self.spare_compressors.borrow_mut().extend(compressor);
+            self.spare_compressors.borrow_mut().extend(compressed.map(|(compressor, _)| compressor));
             self.note_passed(local, block, pages);
         }
         later.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));

@@ -11,8 +11,9 @@
 use std::cell::LazyCell;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use weft_page_store::RemoteCapacity;
+use weft_page_store::Admission;
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::first_of;
 use weft_paging::residency::BLOCK_PAGES;
@@ -38,8 +39,8 @@ struct Round<'a> {
     staging: &'a Arc<Staging>,
     /// Whether lenders take modified pages now.
     sends: bool,
-    /// Unless it is ample, modified pages are compressed, whatever that costs.
-    capacity: RemoteCapacity,
+    /// Whether they are short of capacity, so that modified pages must be compressed, whatever that costs.
+    is_short_of_capacity: bool,
     /// Whether modified pages may enter the compressed tier.
     compresses_changes: bool,
     /// Whether lenders may take them later, so that blocks with pages that stayed are tried again.
@@ -150,12 +151,12 @@ impl Evictor {
             round.taken += u64::from(removed.pages.count_ones());
             staged.push(block);
             let pages = if round.compresses_changes { removed.pages } else { removed.pages & !removed.changed };
-            let capacity = if pages & removed.changed == 0 { RemoteCapacity::Ample } else { round.capacity };
-            let admission = local.tier().filter(|_| fits && pages != 0).and_then(|mut tier| tier.admit(capacity));
-            if let Some(admission) = admission {
+            let must = round.is_short_of_capacity && pages & removed.changed != 0;
+            if fits && pages != 0 && (must || self.tier_admits(local, block, pages, removed.changed)) {
+                let admission = if round.sends { Admission::COMPRESSIBLE } else { Admission::All };
                 let compressor = self.spare_compressors.borrow_mut().pop().unwrap_or_default();
-                let staging = Arc::clone(round.staging);
-                self.compressors.post(Compression { compressor, staging, from: removed, pages, admission });
+                let (staging, took) = (Arc::clone(round.staging), Duration::ZERO);
+                self.compressors.post(Compression { compressor, staging, from: removed, pages, admission, took });
                 if compressing > 0 {
                     self.compressors.wake();
                 }
@@ -231,11 +232,7 @@ impl<'a> Round<'a> {
             local,
             staging,
             sends,
-            capacity: match sink.and_then(Sink::refusal) {
-                _ if !sends => RemoteCapacity::Full,
-                Some(_) => RemoteCapacity::Scarce,
-                None => RemoteCapacity::Ample,
-            },
+            is_short_of_capacity: !sends || sink.and_then(Sink::refusal).is_some(),
             compresses_changes: sink.is_some() && local.tier().is_some_and(|tier| tier.takes_changes()),
             retries: sink.is_some(),
             later: Vec::new(),

@@ -284,7 +284,7 @@ impl Memory for WindowFaults {
             let waited_us = elapsed_us(fault);
             target.statistics().record_remote(waited_us);
             if let Some((local, mut tier)) = target.local().zip(target.tier()) {
-                tier.note_far_fault(fault.page, waited_us, read.run.count == 1, local.budget.limit());
+                tier.note_far_fault(fault, waited_us, read.run.count == 1, local.budget.limit());
             }
         }
         drop(counting);

@@ -82,7 +82,7 @@ impl LocalMemory {
         Ok(Self {
             budget: Budget::new(limit.unwrap_or(u64::MAX)),
             wanted: Mutex::new(options.local),
-            compressed: options.compresses.then(|| Mutex::new(Tier::new(&options.io()))),
+            compressed: options.compresses.then(|| Mutex::new(Tier::new(options.always_compresses))),
             is_limited: AtomicBool::new(limit.is_some()),
             unflushed: Residency::new(pages),
             policy: Mutex::new(Box::new(FarthestFirst::new(pages.div_ceil(BLOCK_PAGES)))),
