@@ -11,7 +11,7 @@ use weft_sys::memory::PAGE_BYTES as PAGE;
 /// Where LZ4 does not pay, it is tried on one page in so many. The period is prime, so that it follows no column.
 const SAMPLE_PAGES: u32 = 31;
 
-/// The checksum of an uncompressed page. It never leaves this process.
+/// The checksum of a page, compressed or not. It never leaves this process.
 pub fn checksum(page: &[u8]) -> u64 {
     XxHash3_64::oneshot_with_seed(seed(), page)
 }

@@ -19,7 +19,7 @@ mod tier_policy;
 mod write;
 
 pub use encoding::{Admission, BlockCompressor, checksum, expand};
-pub use read::Read;
+pub use read::{Checksums, Read};
 pub use reader::Reader;
 pub use regions::{Region, RegionWriter, Regions};
 pub use tier::{Entry, Index, Tier, slot_of};

@@ -13,6 +13,15 @@ use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use crate::encoding::{checksum, expand};
 use crate::regions::Regions;
 
+/// What the checksums of a pager's slots cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Checksums {
+    /// The uncompressed page, so that equal pages are recognized too.
+    OfPages,
+    /// The bytes that are stored, so that a compressed page need not be expanded before it is written.
+    OfStoredBytes,
+}
+
 /// Up to 64 pages on their way back. `T` is what the pager remembers of them.
 pub struct Read<T> {
     /// That.
@@ -93,17 +102,20 @@ impl<T> Read<T> {
     }
 
     /// All requests must have ended.
-    pub(crate) fn expand_and_verify(&mut self) {
+    pub(crate) fn expand_and_verify(&mut self, checksums: Checksums) {
         // SAFETY: all requests have ended, so only this read uses its buffer.
         let buffer = unsafe { std::slice::from_raw_parts_mut(self.buffer.base(), self.buffer.len()) };
         let mut expanded = [0; PAGE];
         // From the end, so that no page overwrites a sector that is still needed.
         for (position, Stored { index, bytes, checksum: expected }) in self.stored.iter().enumerate().rev() {
             let page = position * PAGE..(position + 1) * PAGE;
-            if *bytes != page && expand(&buffer[bytes.clone()], &mut expanded) {
+            let mut is_intact = checksums == Checksums::OfPages || checksum(&buffer[bytes.clone()]) == *expected;
+            if is_intact && *bytes != page {
+                is_intact = expand(&buffer[bytes.clone()], &mut expanded);
                 buffer[page.clone()].copy_from_slice(&expanded);
             }
-            if self.failed >> index & 1 == 0 && checksum(&buffer[page]) != *expected {
+            is_intact &= checksums == Checksums::OfStoredBytes || checksum(&buffer[page]) == *expected;
+            if self.failed >> index & 1 == 0 && !is_intact {
                 let run = self.runs.iter().find(|run| run.sectors.contains(&(bytes.start / PAGE)));
                 let node = run.map(|run| run.source.home(run.page).to_string()).expect("each sector is in a run");
                 let detail = "it returned different data than was stored".to_owned();

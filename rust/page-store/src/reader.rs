@@ -7,7 +7,7 @@ use std::time::Instant;
 use weft_page_io::Reactor;
 use weft_page_io::page_source::{PageChannel, PageSource};
 
-use crate::read::Read;
+use crate::read::{Checksums, Read};
 
 /// A read has at most so many requests. Their ids are consecutive.
 const RUNS_MAX: u64 = 64;
@@ -22,15 +22,15 @@ pub struct Reader<T> {
     in_flight: BTreeMap<u64, (Read<T>, usize)>,
     started: u64,
     last_region: usize,
-}
-
-impl<T> Default for Reader<T> {
-    fn default() -> Self {
-        Self { channels: BTreeMap::new(), in_flight: BTreeMap::new(), started: 0, last_region: 0 }
-    }
+    checksums: Checksums,
 }
 
 impl<T> Reader<T> {
+    /// It connects when it is first used.
+    pub fn new(checksums: Checksums) -> Self {
+        Self { channels: BTreeMap::new(), in_flight: BTreeMap::new(), started: 0, last_region: 0, checksums }
+    }
+
     /// Accepts a read, as [`PageChannel::submit`] does.
     pub fn submit(&mut self, read: Read<T>, deadline: Instant, is_optional: bool) {
         self.started += 1;
@@ -59,7 +59,7 @@ impl<T> Reader<T> {
             }
             *requests -= 1;
             if *requests == 0 {
-                read.expand_and_verify();
+                read.expand_and_verify(self.checksums);
                 ended.extend(self.in_flight.remove(&(id / RUNS_MAX)).map(|(read, _)| read));
             }
         }

@@ -123,7 +123,7 @@ impl Slots {
         (self.slots.len() - self.free.len() - self.unreferenced.len()) as u64
     }
 
-    /// The checksum of its uncompressed content.
+    /// The checksum that it was inserted with.
     pub fn checksum(&self, id: SlotId) -> u64 {
         self.slots[index_of(id)].checksum
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use weft_page_io::Reactor;
 use weft_page_io::page_source::{Completion, PageChannel, PageRead, PageReply, PageSource, RUN_PAGES_MAX};
-use weft_page_store::{Read, Reader};
+use weft_page_store::{Checksums, Read, Reader};
 
 use crate::private_pages::capacity::PrivatePages;
 use crate::split_reads::SplitReads;
@@ -18,7 +18,7 @@ impl PageSource for PrivateSource {
             pages: Arc::clone(&self.0),
             // The first channel of a region takes over the connections that attaching has made.
             region: self.0.region.channel(),
-            slots: Reader::default(),
+            slots: Reader::new(Checksums::OfStoredBytes),
             reads: SplitReads::new(),
             here: "here".into(),
             done: Vec::new(),

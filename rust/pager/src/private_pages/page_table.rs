@@ -70,14 +70,8 @@ impl PageTable {
     pub fn remove(&mut self, page: u64) {
         if let Some(id) = self.slot(page) {
             self.of_pages[page as usize] = None;
-            self.release(id);
-        }
-    }
-
-    /// Drops a reference to a slot, and with the last one that to its sector.
-    pub fn release(&mut self, id: SlotId) {
-        self.slots.release(id);
-        if let Some(location) = self.slots.reclaim() {
+            self.slots.release(id);
+            let location = self.slots.reclaim().expect("only its page refers to a slot");
             self.regions.sectors.release(location.sector());
         }
     }

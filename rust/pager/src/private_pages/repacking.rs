@@ -3,8 +3,7 @@
 //! Pages bypass the compressed tier while the link is faster than compression. Without this, they would fill the lenders
 //! several times as fast, and a program that fits only compressed would exceed its budget.
 //!
-//! The caller holds the sink's lock, so no page gets another slot meanwhile. One that is dropped reads as the region's content,
-//! but then nothing else refers to its slot.
+//! The caller holds the sink's lock, so no page gets another slot meanwhile. One that is dropped loses its slot, and gets no new one.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,13 +11,12 @@ use std::time::Instant;
 use weft_page_io::page_source::{PAGE, PageRead, PageSource, RUN_PAGES_MAX};
 use weft_page_io::{BlockingReader, Dialers};
 use weft_page_store::{Admission, BlockCompressor};
-use weft_paging::slots::{Location, SlotId};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
 use crate::private_pages::fetching::PrivateSource;
 use crate::private_pages::page_table::PageTable;
-use crate::private_pages::storing::PrivateSink;
+use crate::private_pages::storing::{PrivateSink, pack};
 
 /// Pages in one step: 1 MiB. Its buffers are outside the budget.
 const STEP_PAGES: u64 = 256;
@@ -26,12 +24,11 @@ const STEP_PAGES: u64 = 256;
 impl PrivateSink {
     /// Frees capacity by compressing some pages. Returns whether there was work to do; `None` if it failed.
     pub(super) fn repack_some(&self, dialers: &Arc<Dialers>, deadline: Instant) -> Option<bool> {
-        let (pages, ids): (Vec<u64>, Vec<SlotId>) = next_uncompressed(&mut self.0.table()).into_iter().unzip();
+        let pages = next_uncompressed(&mut self.0.table());
         let Some(&first) = pages.first() else { return Some(false) };
-        let repacked = self.fetch(&pages, dialers, deadline).and_then(|it| self.rewrite(&ids, &it, deadline));
-        let mut table = self.0.table();
-        ids.into_iter().for_each(|id| table.release(id));
+        let repacked = self.fetch(&pages, dialers, deadline).and_then(|it| self.rewrite(&pages, &it, deadline));
         if repacked.is_none() {
+            let mut table = self.0.table();
             table.repacked_until = table.repacked_until.min(first);
         }
         repacked.map(|()| true)
@@ -50,33 +47,30 @@ impl PrivateSink {
         BlockingReader::with_dialers(channel, Some(Arc::clone(dialers))).ok()?.read_all(reads).then_some(content)
     }
 
-    /// Moves those of the slots whose `content` compresses to new sectors.
-    fn rewrite(&self, ids: &[SlotId], content: &[u8], deadline: Instant) -> Option<()> {
+    /// Gives new slots to those of the pages whose `content` compresses.
+    fn rewrite(&self, pages: &[u64], content: &[u8], deadline: Instant) -> Option<()> {
         let (mut compressor, mut buffer) = (BlockCompressor::default(), self.0.buffer.lock_unpoisoned());
         compressor.compress(content.chunks(PAGE).enumerate(), Admission::All);
-        buffer.clear();
-        let packed: Vec<_> =
-            compressor.admitted().map(|(index, bytes)| (ids[index], buffer.push(bytes), bytes.len())).collect();
-        buffer.pad();
+        let members = pack(compressor.admitted().map(|(index, bytes)| (pages[index], bytes)), &mut buffer);
         let written = self.write_sectors(&[Span::of_const(buffer.bytes())], deadline, |table, sectors| {
-            for (id, offset, len) in packed {
-                let (old, new) = (table.slots.location(id), Location::within(sectors, offset, len));
-                table.regions.sectors.acquire(new.sector());
-                table.slots.relocate(id, new);
-                table.regions.sectors.release(old.sector());
+            for member in members {
+                if table.slot(member.page).is_some() {
+                    table.remove(member.page);
+                    member.insert(table, sectors);
+                }
             }
         });
         written.ok()
     }
 }
 
-/// Uncompressed pages, no more than there are free sectors, each with a new reference to its slot.
-fn next_uncompressed(table: &mut PageTable) -> Vec<(u64, SlotId)> {
+/// Uncompressed pages, no more than there are free sectors.
+fn next_uncompressed(table: &mut PageTable) -> Vec<u64> {
     let (most, mut found) = (STEP_PAGES.min(table.regions.sectors.free_count()) as usize, Vec::new());
     while table.repacked_until < table.end && found.len() < most {
         let page = table.repacked_until;
-        if let Some(id) = table.slot(page).filter(|id| table.slots.location(*id).is_uncompressed_remote()) {
-            found.push((page, table.slots.acquire(id)));
+        if table.slot(page).is_some_and(|id| table.slots.location(id).is_uncompressed_remote()) {
+            found.push(page);
         }
         table.repacked_until += 1;
     }

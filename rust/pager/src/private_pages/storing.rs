@@ -4,16 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_page_io::FetchError;
-use weft_page_io::codec::decompress_own;
 use weft_page_io::page_source::{PAGE, PageSink};
-use weft_page_store::{Write, checksum};
+use weft_page_store::{SectorBuffer, Write, checksum};
 use weft_paging::PAGE_BYTES;
 use weft_paging::sectors::Sector;
 use weft_paging::slots::Location;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
-use crate::page_hash::checksum_of;
 use crate::private_pages::capacity::PrivatePages;
 use crate::private_pages::page_table::PageTable;
 
@@ -21,12 +19,28 @@ use crate::private_pages::page_table::PageTable;
 pub struct PrivateSink(pub Arc<PrivatePages>);
 
 /// A page of a write.
-struct Member {
-    page: u64,
+pub(super) struct Member {
+    pub page: u64,
     checksum: u64,
     /// Where its bytes are in the content of the write.
     offset: usize,
     len: usize,
+}
+
+impl Member {
+    /// Gives the page its slot, once the write has filled `sectors`.
+    pub fn insert(&self, table: &mut PageTable, sectors: &[Sector]) {
+        table.insert(self.page, self.checksum, Location::within(sectors, self.offset, self.len));
+    }
+}
+
+/// Makes compressed pages, each given with its number, the content of `buffer`.
+pub(super) fn pack<'a>(pages: impl Iterator<Item = (u64, &'a [u8])>, buffer: &mut SectorBuffer) -> Vec<Member> {
+    buffer.clear();
+    let push = |(page, bytes)| Member { page, checksum: checksum(bytes), offset: buffer.push(bytes), len: bytes.len() };
+    let members = pages.map(push).collect();
+    buffer.pad();
+    members
 }
 
 impl PrivateSink {
@@ -37,14 +51,8 @@ impl PrivateSink {
 
     /// Writes pages that are compressed already, each with its number.
     pub(crate) fn write_compressed(&self, pages: &[(u64, &[u8])], deadline: Instant) -> Result<(), Vec<FetchError>> {
-        let (mut buffer, mut content) = (self.0.buffer.lock_unpoisoned(), [0; PAGE]);
-        buffer.clear();
-        let mut members = Vec::new();
-        for &(page, bytes) in pages {
-            decompress_own(bytes, &mut content);
-            members.push(Member { page, checksum: checksum(&content), offset: buffer.push(bytes), len: bytes.len() });
-        }
-        buffer.pad();
+        let mut buffer = self.0.buffer.lock_unpoisoned();
+        let members = pack(pages.iter().copied(), &mut buffer);
         self.store(&[Span::of_const(buffer.bytes())], &members, deadline)
     }
 
@@ -55,9 +63,7 @@ impl PrivateSink {
         members.iter().for_each(|member| table.remove(member.page));
         drop(table);
         let result = self.write_sectors(contents, deadline, |table, sectors| {
-            for &Member { page, checksum, offset, len } in members {
-                table.insert(page, checksum, Location::within(sectors, offset, len));
-            }
+            members.iter().for_each(|member| member.insert(table, sectors));
         });
         self.0.table().end_write();
         result
@@ -87,13 +93,13 @@ impl PrivateSink {
 
 impl PageSink for PrivateSink {
     /// The content must not change meanwhile.
+    #[expect(unsafe_code, reason = "copying a page would take as long as its checksum")]
     fn write(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
         let mut members = Vec::new();
         for (offset, span) in writes {
-            for index in 0..span.len() / PAGE {
-                let page = offset / PAGE_BYTES + index as u64;
-                let checksum = checksum_of(span.part(index * PAGE, PAGE).expect("whole pages"));
-                members.push(Member { page, checksum, offset: members.len() * PAGE, len: PAGE });
+            // SAFETY: it is staging memory, which nothing writes to until this write has ended.
+            for (page, content) in (offset / PAGE_BYTES..).zip(unsafe { span.bytes() }.chunks(PAGE)) {
+                members.push(Member { page, checksum: checksum(content), offset: members.len() * PAGE, len: PAGE });
             }
         }
         self.store(&writes.iter().map(|(_, span)| *span).collect::<Vec<_>>(), &members, deadline)

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::time::{Duration, Instant};
 
 use weft_page_io::{Dialing, Reactor};
-use weft_page_store::Reader;
+use weft_page_store::{Checksums, Reader};
 use weft_paging::PAGE_BYTES;
 use weft_paging::holes::Holes;
 use weft_paging::slots::{SlotId, Slots};
@@ -70,7 +70,7 @@ impl Reads {
         };
         let shards = (0..shards).filter(|_| shards > 1).map(start).collect::<io::Result<_>>()?;
         let (free, free_bytes) = (Holes::new(memory.len() as u64, 0), memory.len());
-        Ok(Self { own: Reader::default(), shards, ended, memory, free, free_bytes })
+        Ok(Self { own: Reader::new(Checksums::OfPages), shards, ended, memory, free, free_bytes })
     }
 
     /// A buffer for so many pages. A quarter of the memory is kept for demand reads.
@@ -123,7 +123,7 @@ impl ReaderThread {
         let ((reads, queue), waker) = (channel(), Arc::new(Waker::new()?));
         let reactor = Reactor::new(Arc::clone(&waker), Dialing::Threads)?;
         let run = move || {
-            serve(Reader::default(), reactor, &queue, deliver);
+            serve(Reader::new(Checksums::OfPages), reactor, &queue, deliver);
             drop(buffers);
         };
         weft_page_io::spawn("weft-reader", run).map_err(io::Error::other)?;
