@@ -134,7 +134,8 @@ def test_coordinator_reports_full_disk_at_start(tmp_path: Path, begun_before: bo
         if begun_before:
             process = Coordinator(disk)
             assert process.post("/cluster", {"name": "c"}).status_code == 201
-            process.kill()
+            # A killed one leaves a write-ahead log, whose space the next start could use.
+            process.end()
         fill(disk / "other")
         outcome = attempt("--port", "0", "--data-dir", str(disk))
         assert outcome.returncode in (1, 2)

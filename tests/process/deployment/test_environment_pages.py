@@ -111,13 +111,18 @@ def started(
 
 
 @pytest.mark.parametrize("path", ["", "/weft"])
-def test_names_with_slashes_work_behind_nginx(pool: Pool, tmp_path: Path, path: str) -> None:
+def test_names_with_slashes_work_behind_nginx(
+    pool: Pool, tmp_path: Path, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
     if nginx is None:
         pytest.skip("nginx is not installed")
     server = block("recipes/nginx.md", "nginx", "proxy_pass")
     for key in ("weft.pem", "weft.key"):
         server = re.sub(rf"^.*{key};\n", "", server, flags=re.MULTILINE)
+    # Without its TLS, nginx's workers get the token only from a client that trusts other local users.
+    monkeypatch.setenv("WEFT_SECRET", os.fsdecode(pool.secret))
+    monkeypatch.setenv("WEFT_ENCRYPTION", "off")
     port = pool.crew.ports.first + 90
     server = server.replace("listen 443 ssl", f"listen 127.0.0.1:{port}").replace("http://127.0.0.1:8080", pool.url)
     if path:
