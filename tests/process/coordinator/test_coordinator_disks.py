@@ -135,6 +135,7 @@ def test_coordinator_reports_full_disk_at_start(tmp_path: Path, begun_before: bo
             process = Coordinator(disk)
             assert process.post("/cluster", {"name": "c"}).status_code == 201
             # A killed one leaves a write-ahead log, whose space the next start could use.
+            process.child.terminate()
             process.end()
         fill(disk / "other")
         outcome = attempt("--port", "0", "--data-dir", str(disk))

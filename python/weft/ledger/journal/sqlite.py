@@ -77,6 +77,7 @@ _ENCRYPTED: Final = int.from_bytes(b"WTLS")
 _NOTHING: Final = Tail(Position(0), NO_DIGEST)
 _ERRNOS: Final = {
     sqlite3.SQLITE_FULL: errno.ENOSPC,
+    sqlite3.SQLITE_IOERR_SHMSIZE: errno.ENOSPC,
     sqlite3.SQLITE_READONLY: errno.EROFS,
     sqlite3.SQLITE_IOERR: errno.EIO,
     sqlite3.SQLITE_PERM: errno.EACCES,
@@ -333,9 +334,9 @@ class SqliteJournal:
         try:
             yield
         except SQLITE_ERRORS as error:
-            # The lowest eight bits are the general kind of the error.
-            kind = getattr(error, "sqlite_errorcode", 0) & 0xFF
-            sentence = with_remedy(f"cannot {what} {self.path}: {error}", _ERRNOS.get(kind))
+            code = getattr(error, "sqlite_errorcode", 0)
+            kind = code & 0xFF  # The other bits are its details.
+            sentence = with_remedy(f"cannot {what} {self.path}: {error}", _ERRNOS.get(code, _ERRNOS.get(kind)))
             if kind in _DAMAGED:
                 sentence += ". If layers are configured, they have the log: weft ledger rebuild"
             raise JournalFailed(sentence, path=str(self.path)) from error
