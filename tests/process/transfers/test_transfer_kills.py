@@ -48,7 +48,7 @@ while True:
     try:
         peer.write_now(advert, data, offset=position, timeout=2)
         positions = [position + (part << 18) for part in range(4)]
-        posted = [peer.write(advert, data[:1 << 18], offset=at, timeout=2) for at in places]
+        posted = [peer.write(advert, data[:1 << 18], offset=at, timeout=2) for at in positions]
         peer.writev_now([(advert, position + step, data[:4096]) for step in range(0, 1 << 20, 1 << 16)], timeout=2)
         for one in posted:
             one.wait()
