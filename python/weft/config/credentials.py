@@ -29,7 +29,7 @@ _ASSIGNMENT: Final = re.compile(r"^(export\s+)?(WEFT_TOKENS|LLORCH_API_TOKEN)=")
 SECRET_SOCKET: Final = "WEFT_SECRET_SOCKET"  # noqa: S105 - the name of a variable
 """Set by `weft job`, because Slurm sends a step's variables over the network unencrypted."""
 NO_DATA_DIRECTORY: Final = Path("/proc/self/fdinfo")
-"""The data directory of a process without files. It exists, nobody can put a file there, and it needs no cleanup."""
+"""The data directory of a process without files. It exists, is read-only even for root, and needs no cleanup."""
 CREDENTIAL_LENGTH_MIN: Final = 16
 """Anyone who can connect can test guesses of the secret offline. So many random characters have about 100 bits."""
 TOKEN_LENGTH_MIN: Final = 32

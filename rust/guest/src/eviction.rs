@@ -165,7 +165,7 @@ impl Served {
     }
 
     /// Writes home what the guest has changed, and leaves it here. Returns how many pages were sent. Pages that the
-    /// guest writes to from now on are sent by the next call; after a call while the guest stands still, all of it is
+    /// guest writes to from now on are sent by the next call; after a call while the guest is paused, all of it is
     /// home.
     ///
     /// # Errors

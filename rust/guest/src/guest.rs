@@ -108,7 +108,7 @@ impl Guest {
     }
 
     /// Sends home what the guest has changed, while it goes on. Returns the number of bytes. After a call while the guest
-    /// stands still, all of its memory is home.
+    /// is paused, all of its memory is home.
     ///
     /// # Errors
     /// The home did not take pages, or pages of this guest cannot be evicted.

@@ -156,7 +156,7 @@ fn guest_goes_on_elsewhere_with_what_was_sent() {
             guest.send_written().expect("sent");
         }
     });
-    // It stands still now.
+    // It is paused now.
     guest.send_written().expect("sent");
     assert_eq!(guest.send_written().expect("nothing is left"), 0);
     drop(guest);

@@ -5,7 +5,7 @@
 //!        └── if it is not admitted ──────────────────────────────────▲
 //! ```
 //!
-//! The [`Tier`] holds compressed pages in local memory. Pages that have no home go on to temporary [`Regions`], in
+//! The [`Tier`] holds compressed pages in local memory. Private pages go on to temporary [`Regions`], in
 //! [sectors](weft_paging::sectors), and their [slots](weft_paging::slots) say where. Each pager has its own page tables and
 //! threads.
 

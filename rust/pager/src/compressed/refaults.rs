@@ -1,6 +1,6 @@
 //! Keeps pages in the window that were needed again soon after they had been evicted.
 //!
-//! The pager sees no reads of pages that are here, so the index of a database would be evicted as often as its values. But a
+//! The pager sees no reads of resident pages, so the index of a database would be evicted as often as its values. But a
 //! page that is in use refaults soon: few others have been evicted since. That number is the *refault distance* of Linux
 //! (`mm/workingset.c`). Such a page stays for a while, and then has to show again that it is in use.
 //!
