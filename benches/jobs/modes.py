@@ -41,9 +41,9 @@ class Setup:
         """Enough for all of the job's memory, which an allocator other than its own may use less densely."""
         return self.peak_bytes * 3 // 2 // MIB + 64
 
-    def supervisor(self, remote: str, way: str = "--library") -> list[str]:
+    def supervisor(self, remote: str, way: str = "--library", disk: str = "off") -> list[str]:
         sizes = ("--local", str(self.local_bytes), "--remote", remote)
-        return [*self.weft, "run", *self.flags, way, *sizes, "--"]
+        return ["env", f"WEFT_RUN_DISK={disk}", *self.weft, "run", *self.flags, way, *sizes, "--"]
 
 
 def allowed_bytes(local_bytes: int) -> int:
@@ -144,6 +144,7 @@ LIBRARY_MODES: dict[str, Mode] = {
     "gigabit-no-tier": partial(_weft, megabits=1000, settings=_NO_TIER),
     "gigabit-user": partial(_weft, megabits=1000, settings=_MOST_USERS),
     "compress-user": lambda setup: nullcontext(Launch(setup.supervisor("0"), _MOST_USERS)),
+    "disk-user": lambda setup: nullcontext(Launch(setup.supervisor("0", disk=str(setup.folder)), _MOST_USERS)),
 }
 WEFT_MODES: dict[str, Mode] = LIBRARY_MODES | {"loopback-swap": _weft_swap}
 MODES: dict[str, Mode] = WEFT_MODES | {

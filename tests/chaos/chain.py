@@ -50,7 +50,7 @@ class Chain(Outage):
         self.python("import weft; weft.connect().array('shared', (2, 1 << 21), 'i4')")
         self.loads = {}
         for kind, number in (("job", JOB_MIB), ("array", 0), ("array", 1)):
-            before = ("weft", "run", "--local", f"{LOCAL_MIB}MiB", "--") if kind == "job" else ()
+            before = ("weft", "run", "--local", f"{LOCAL_MIB}MiB", "--disk", "off", "--") if kind == "job" else ()
             program = (sys.executable, str(PROGRAMS / "steady_load.py"), name := f"{kind}{number}", kind, str(number))
             self.loads[name] = self.serve(self.user, name, *self.as_user, *before, *program)
         self.creator = self.serve(self.user, "creator", *self.as_user, sys.executable, "-c", CREATE_ON_REQUEST)

@@ -96,7 +96,8 @@ class Outage(Workload):
         array_replicas, job_replicas = self.rng.randint(1, 2), self.rng.randint(1, 2)
         self.python(f"import weft; weft.connect().array('shared', (2, 1 << 21), 'i4', replicas={array_replicas})")
         mode = ("WEFT_RUN_GATE=on", "WEFT_HIDE_KERNEL_FEATURES=after-5.10") if self.rng.random() < 0.5 else ()
-        run = (*mode, "weft", "run", "--local", f"{LOCAL_MIB}MiB", "--replicas", str(job_replicas), "--")
+        options = ("--local", f"{LOCAL_MIB}MiB", "--replicas", str(job_replicas), "--disk", "off")
+        run = (*mode, "weft", "run", *options, "--")
         loads = [("job", JOB_MIB), ("array", 0), ("array", 1), ("mapping", 0), ("dataset", 0)]
         for kind, number in loads:
             name, before = f"{kind}{number}", run if kind == "job" else ()

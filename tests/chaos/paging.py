@@ -91,7 +91,7 @@ class PagedJob(_Paging):
     def start_program(self, mib: int) -> Child:
         churn = self.folder / "churn"
         subprocess.run(["cc", "-O2", "-pthread", PROGRAMS / "churn.c", "-o", churn], check=True, timeout=60)
-        run = f"run -v --library --local 16MiB --remote {mib * 3 // 2}MiB --replicas 2 --".split()
+        run = f"run -v --library --local 16MiB --remote {mib * 3 // 2}MiB --replicas 2 --disk off --".split()
         arguments = (churn, mib, self.sizes.evictions // _EVICTIONS_PER_STEP, self.seed, "random")
         program = self.cluster.start("churn", "-m", "weft.cli", *run, *map(str, arguments))
         wait_until(self.client.regions, deadline_s=60.0)

@@ -10,15 +10,20 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from weft.jobs import program
+from weft.jobs.disk import Disk
 from weft.jobs.sizes import Sizes
 from weft.jobs.supervision.supervisor import Supervisor
 
 MIB = 1 << 20
 
 
-def fake_region(_cluster: object, _name: str, size_bytes: int, number: int, say: Callable, **_: object) -> Mock:
-    say("region", {"number": number})
-    return Mock(size_bytes=size_bytes, end=lambda: os.write(1, b"freed %d\n" % number))
+def fake_region(_cluster: object, _name: str, size_bytes: int, say: Callable, **_: object) -> Mock:
+    def start(number: int) -> None:
+        region.end = lambda: os.write(1, b"freed %d\n" % number)
+        say("region", {"number": number})
+
+    region = Mock(size_bytes=size_bytes, start=start)
+    return region
 
 
 def serve_job(_listener: int, descriptor: int, *_: object) -> None:
@@ -63,8 +68,8 @@ if __name__ == "__main__":
     sizes = Sizes(local_bytes=64 * MIB, remote_bytes=64 * MIB, replicas=1)
     with (
         patch("weft.jobs.supervision.pager_channel.serve_job", serve_job),
-        patch("weft.jobs.supervision.temporary_regions.RemoteRegion", fake_region),
-        Supervisor(Mock(outage_timeout_s=0.0), "run/test", sys.argv[2:], sizes, is_verbose=True) as supervisor,
+        patch("weft.jobs.supervision.lender_regions.RemoteRegion", fake_region),
+        Supervisor(Mock(), "run/test", sys.argv[2:], sizes, Disk(), is_verbose=True) as supervisor,
     ):
         status = program.run(sys.argv[2:], lambda: None, supervisor.start).status
     sys.exit(status)

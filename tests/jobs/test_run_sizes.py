@@ -1,26 +1,17 @@
 """Which memory `weft run` asks for, and what it says if that is too little."""
 
-from types import SimpleNamespace
-from typing import cast
-
 import pytest
 
-from weft.client import Cluster
 from weft.dataplane import MachineMemory
-from weft.jobs.sizes import plan_local, plan_sizes
+from weft.jobs.sizes import for_swap, plan_local, plan_sizes
 from weft.runtime.command_failed import CommandFailed
 
 MIB = 1 << 20
 
 
-def cluster_with(free_mib: int) -> Cluster:
-    """Return a cluster that has so much free."""
-    return cast(Cluster, SimpleNamespace(capacity=lambda: SimpleNamespace(free_bytes=free_mib * MIB)))
-
-
 @pytest.mark.parametrize(("remote", "replicas", "mib"), [(None, 1, 500), (None, 2, 250), ("64MiB", 2, 64)])
-def test_program_gets_half_of_what_is_free_or_what_was_asked_for(remote: str | None, replicas: int, mib: int) -> None:
-    assert plan_sizes(cluster_with(1000), "32MiB", remote, replicas).remote_bytes == mib * MIB
+def test_swap_area_gets_half_of_what_is_free_or_what_was_asked_for(remote: str | None, replicas: int, mib: int) -> None:
+    assert for_swap(plan_sizes("32MiB", remote, replicas, 1000 * MIB)).remote_bytes == mib * MIB
 
 
 @pytest.mark.parametrize(
@@ -28,7 +19,12 @@ def test_program_gets_half_of_what_is_free_or_what_was_asked_for(remote: str | N
 )
 def test_too_little_memory_names_its_cause(remote: str | None, replicas: int, said: str) -> None:
     with pytest.raises(CommandFailed, match=said):
-        plan_sizes(cluster_with(40), "32MiB", remote, replicas)
+        for_swap(plan_sizes("32MiB", remote, replicas, 40 * MIB))
+
+
+def test_job_that_starts_on_a_full_pool_may_use_it_later() -> None:
+    sizes = plan_sizes("32MiB", None, 1, 0)
+    assert (sizes.has_lenders, sizes.is_remote_limited) == (True, False)
 
 
 @pytest.mark.parametrize(("total_mib", "local_mib"), [(650, 500), (1 << 30, 307)])

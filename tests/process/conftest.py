@@ -35,6 +35,8 @@ UNENCRYPTED = {"WEFT_ENCRYPTION": "off"}
 MIB = 1 << 20
 # A child of these tests starts Python and attaches within a second or two; exceeding this means a defect.
 DEADLINE_S = 30.0
+WITHOUT_DISK = {"WEFT_RUN_DISK": "off"}
+"""On a busy machine, lenders answer late, and a job would use the disk instead. Tests of the disk pass `--disk`."""
 PROGRAMS = Path(__file__).parent / "programs"
 RECIPES = Path(__file__).parents[2] / "docs" / "recipes"
 
@@ -119,7 +121,7 @@ class SharedPool:
     def _start(self) -> None:
         self._secret = secrets.token_hex(32)
         # The transport that the first test chose must not apply to later tests on the same nodes.
-        self._crew = Crew({"WEFT_SECRET": self._secret, "WEFT_TRANSPORT": ""}, without=OWN_SETTINGS)
+        self._crew = Crew({"WEFT_SECRET": self._secret, "WEFT_TRANSPORT": "", **WITHOUT_DISK}, without=OWN_SETTINGS)
         try:
             self._url = start_coordinator(self._crew, UNENCRYPTED)
             self._nodes = {name: start_node(self._crew, name, self._url, 64 * MIB) for name in ("a", "b")}
@@ -178,7 +180,7 @@ def no_server_left() -> Iterator[None]:
 @pytest.fixture
 def crew() -> Iterator[Crew]:
     """For the processes of one test. They have a secret, and none of this machine's other settings."""
-    with Crew({"WEFT_SECRET": "a secret for tests"}, without=OWN_SETTINGS) as made:
+    with Crew({"WEFT_SECRET": "a secret for tests", **WITHOUT_DISK}, without=OWN_SETTINGS) as made:
         yield made
 
 

@@ -6,17 +6,19 @@ import shutil
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
 from weft.cli.connection import coordinator_option, replicas_option
 from weft.cli.failure import failures_as_sentences
 from weft.dataplane import measure_memory
 from weft.jobs.diagnostics.system_failures import find_system_obstacle
+from weft.jobs.disk import choose_disk
 from weft.jobs.job_sizes import JobSizes
 from weft.jobs.messages import warn
 from weft.jobs.outage_notice import OUTAGE_TIMEOUT_S
 from weft.jobs.planning import choose_mode, plan, plan_in_job, region_safe_name
 from weft.jobs.preload_library import run_by_library
-from weft.jobs.sizes import without_other_jobs
+from weft.jobs.sizes import for_swap, without_other_jobs
 from weft.jobs.slurm.description import read_job
 from weft.jobs.swap.launch import run_by_swap
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
@@ -35,8 +37,15 @@ from weft.runtime.open_files_limit import raise_open_files_limit
 @click.option(
     "--remote",
     metavar="SIZE",
-    help="Remote memory limit; by default half of what the lenders have free, or under `weft job` the whole pool. "
-    "With 0, no cluster is needed.",
+    help="Remote memory limit; by default none, or with --swap half of what the lenders have free. With 0, no "
+    "cluster is used.",
+)
+@click.option(
+    "--disk",
+    "disk_option",
+    metavar="FOLDER|off",
+    help="Where to store the pages that no lender takes, in encrypted files without a name. By default the first of "
+    "$TMPDIR, /var/tmp, /tmp and $HOME that has space on a local disk.",
 )
 @replicas_option
 @click.option(
@@ -69,6 +78,7 @@ def run(
     command: tuple[str, ...],
     local: str | None,
     remote: str | None,
+    disk_option: str | None,
     replicas: int,
     outage_timeout: int,
     waits_for_all: bool,
@@ -76,11 +86,11 @@ def run(
     verbose: bool,
     coordinator: str | None,
 ) -> None:
-    """Run an unmodified program with compressed and remote memory.
+    """Run an unmodified program with more memory than this machine has.
 
-    Pages over the local limit are compressed, evicted to the lenders, and fetched on the next access. The eviction
-    policy cannot see reads: it first evicts the pages that sequential scans will reach last. Without a cluster, pages
-    are only compressed. Weft uses an LD_PRELOAD library; a program that cannot load one needs --swap.
+    Pages over the local limit are compressed, evicted to the lenders or else to a local disk, and fetched on the next
+    access. So it needs no cluster. The eviction policy cannot see reads: it first evicts the pages that sequential
+    scans will reach last. Weft uses an LD_PRELOAD library; a program that cannot load one needs --swap.
     Exits with the program's status.
     """
     raise_open_files_limit()
@@ -92,16 +102,25 @@ def run(
     chosen, reason = choose_mode(Path(found), way)
     if verbose:
         warn(reason)
+    if chosen == "swap" and disk_option not in (None, "off"):
+        raise CommandFailed("--disk needs the LD_PRELOAD library; leave out --disk or --swap")
     with failures_as_sentences():
+        disk = choose_disk(os.environ, disk_option if chosen == "library" else "off")
+        space = disk.find_space()
         # Swap mode reserves all of --remote at once, so the whole pool is no default for it.
         if chosen == "library" and (job := read_job(os.environ, coordinator)) is not None:
             planned = JobSizes(os.environ, job, without_other_jobs(measure_memory()), local)
             click.get_current_context().with_resource(planned.capping_lender())
             url, sizes = plan_in_job(planned, job.coordinator, remote, replicas)
         else:
-            url, sizes = plan(coordinator, local, remote, replicas, may_be_alone=chosen == "library")
+            url, sizes = plan(
+                coordinator, local, remote, replicas, may_be_alone=chosen == "library", has_disk=space is not None
+            )
+    sizes = for_swap(sizes) if chosen == "swap" else replace(sizes, disk_bytes=space.size_bytes if space else 0)
     if verbose:
         warn(sizes.describe())
+        if chosen == "library":
+            warn(space.describe() if space else disk.describe_lack())
     region = f"run/{region_safe_name(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
     with failures_as_sentences():
         if chosen == "library":
@@ -110,6 +129,7 @@ def run(
                 region,
                 command,
                 sizes,
+                disk,
                 is_verbose=verbose,
                 outage_timeout_s=outage_timeout,
                 waits_for_all=waits_for_all,

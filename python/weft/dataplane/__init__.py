@@ -14,6 +14,7 @@ from weft._native import (
     block_checksum,
     fail_at_exit,
     find_guest_kernel_obstacle,
+    prepare_page_file,
     qemu_library,
     serve_job,
 )
@@ -65,6 +66,7 @@ __all__ = [
     "limits",
     "make_authority",
     "measure_memory",
+    "prepare_page_file",
     "prepare_rdma",
     "prepare_tls",
     "qemu_library",

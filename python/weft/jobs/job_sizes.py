@@ -82,7 +82,7 @@ class JobSizes:
         else:
             cause = "no other node lends memory" if replicas == 1 else f"too few nodes lend for {replicas} replicas"
             remedy = f"request --nodes={used_count + replicas} or more"
-        return f"{cause}, so memory over {format_size(self.local_bytes)} is only compressed; {remedy}"
+        return f"{cause}, so memory over {format_size(self.local_bytes)} stays on this node; {remedy}"
 
 
 def _usable_bytes(memory: MachineMemory, allocated_bytes: int | None, task_count: int) -> int:

@@ -20,8 +20,8 @@ from weft.runtime.command_failed import CommandFailed
 from weft.runtime.container import in_container
 
 _ALONE: Final = (
-    "no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
-    "0` to skip this check"
+    "no cluster found and no disk to use, so memory over --local is only compressed; start a cluster with `weft up`, "
+    "or pass `--remote 0` to skip this check"
 )
 _SWAP_INSTEAD: Final = (
     "Use `weft run --swap`, which adds a swap area for the whole machine, so other programs' pages can be stored on "
@@ -30,24 +30,27 @@ _SWAP_INSTEAD: Final = (
 
 
 def plan(
-    coordinator: str | None, local: str | None, remote: str | None, replicas: int, *, may_be_alone: bool
+    coordinator: str | None, local: str | None, remote: str | None, replicas: int, *, may_be_alone: bool, has_disk: bool
 ) -> tuple[str | None, Sizes]:
     """The coordinator's URL, and the program's memory. Without a URL, it has only that of this machine.
 
-    A cluster that the user has named or set up must answer: its memory is counted on.
+    Without a disk, a cluster that the user has named or set up must answer: its memory is counted on.
     """
     if remote is not None and parse_size(remote) == 0:
         return None, plan_sizes_alone(local)
     with connect(coordinator, timeout=timeout_for(coordinator)) as cluster:
         try:
-            sizes = plan_sizes(cluster, local, remote, replicas)
-            lack = describe_lack(cluster)
-        except Unreachable:
+            free_bytes, lack = cluster.capacity().free_bytes, describe_lack(cluster)
+        except Unreachable as failure:
             is_wanted = coordinator is not None or remote is not None or replicas > 1
-            if is_wanted or not may_be_alone or config.names_coordinator(os.environ):
+            if may_be_alone and not is_wanted and not config.names_coordinator(os.environ):
+                if not has_disk:
+                    warn(_ALONE)
+                return None, plan_sizes_alone(local)
+            if not has_disk:
                 raise
-            warn(_ALONE)
-            return None, plan_sizes_alone(local)
+            free_bytes, lack = 0, f"the job uses the local disk until its cluster answers: {failure}"
+        sizes = plan_sizes(local, remote, replicas, free_bytes)
         if lack is not None:
             warn(lack)
         return ",".join(cluster.urls), sizes

@@ -13,6 +13,7 @@ from weft.client import connect
 from weft.dataplane import measure_memory
 from weft.jobs import program
 from weft.jobs.diagnostics.heap_limits import dask_overrides
+from weft.jobs.disk import Disk
 from weft.jobs.messages import warn
 from weft.jobs.registration_caches import registration_cache_overrides
 from weft.jobs.single_copy import single_copy_overrides
@@ -30,6 +31,7 @@ def run_by_library(
     region: str,
     command: Sequence[str],
     sizes: Sizes,
+    disk: Disk,
     *,
     is_verbose: bool,
     outage_timeout_s: float = 0.0,
@@ -37,12 +39,14 @@ def run_by_library(
 ) -> Ending:
     """Run the program and return how it has ended. `region` begins the names of its memory on other machines.
 
-    Without a coordinator, all of its memory stays on this machine, compressed as far as it must be.
+    Without a coordinator, all of its memory stays on this machine: compressed, or on the `disk`.
     """
     with (
         _loadable() as library,
         connect(coordinator, outage_timeout=outage_timeout_s) if coordinator is not None else nullcontext() as cluster,
-        Supervisor(cluster, region, command, sizes, is_verbose=is_verbose) as supervisor,
+        Supervisor(
+            cluster, region, command, sizes, disk, outage_timeout_s=outage_timeout_s, is_verbose=is_verbose
+        ) as supervisor,
     ):
         needed = {"WEFT_RUN": supervisor.variable, **registration_cache_overrides(os.environ), **_gate_variables()}
         environment = {
@@ -64,7 +68,12 @@ def run_by_library(
         # In a system call, a lost page gives EFAULT or a short count. A script may also ignore a killed step.
         warn("the program exited with 0 after it had needed a lost page; do not trust its results")
         ending = Ending(_LOST_PAGE)
-    if ending.status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
+    if (
+        ending.status == _LOST_PAGE
+        and sizes.replicas == 1
+        and coordinator is not None
+        and not supervisor.has_lost_disk_page
+    ):
         warn("`weft run --replicas 2` stores each page on two machines, and survives the failure of one")
     return ending
 

@@ -5,8 +5,8 @@ from contextlib import closing, suppress
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from weft.client import Cluster
 from weft.dataplane import MachineMemory, measure_memory
 from weft.dataplane.cgroups import find_limiting_cgroups
 from weft.jobs.claim_board import ClaimBoard
@@ -29,15 +29,26 @@ class Sizes(Struct, frozen=True, kw_only=True):
     local_bytes: int
     remote_bytes: int
     replicas: int
+    is_remote_limited: bool = True
+    """Otherwise the job takes what is free, and `remote_bytes` is only how much that was at its start."""
+    disk_bytes: int = 0
+    """What the disk could take at its start."""
     is_default: bool = False
     """Whether the user gave no `--local`. The job then shares its cgroup with others."""
     may_grow: bool = False
     """Whether a job that thrashes may take what its cgroup has beyond `local_bytes`."""
 
+    @property
+    def has_lenders(self) -> bool:
+        """Whether the job may get remote memory."""
+        return self.remote_bytes > 0 or not self.is_remote_limited
+
     def describe(self) -> str:
         """The sizes, for `weft run -v`."""
         replicas = f" for each of {self.replicas} replicas" if self.replicas > 1 else ""
-        return f"--local is {format_size(self.local_bytes)}, and --remote is {format_size(self.remote_bytes)}{replicas}"
+        size = format_size(self.remote_bytes)
+        remote = size if self.is_remote_limited else f"the whole pool, now {size}"
+        return f"--local is {format_size(self.local_bytes)}, and --remote is {remote}{replicas}"
 
 
 def footprint_bytes(local_bytes: int) -> int:
@@ -69,24 +80,13 @@ def without_other_jobs(memory: MachineMemory) -> MachineMemory:
     return MachineMemory(total_bytes=memory.total_bytes, available_bytes=available_bytes)
 
 
-def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas: int) -> Sizes:
-    """Take what was asked for, or the default of `plan_local` and half of what the lenders have free."""
-    local_bytes = plan_local(local)
-    if remote is not None:
-        remote_bytes = parse_remote(remote)
-    else:
-        free_bytes = cluster.capacity().free_bytes
-        remote_bytes = free_bytes // 2 // replicas
-        if remote_bytes < REMOTE_BYTES_MIN:
-            raise CommandFailed(
-                f"the other machines have {format_size(free_bytes)} free; the default is half of that, and at least "
-                f"{format_size(replicas * REMOTE_BYTES_MIN)} is needed. Lend more with `weft up` on another machine, "
-                "or pass `--remote 0` to only compress"
-            )
+def plan_sizes(local: str | None, remote: str | None, replicas: int, free_bytes: int) -> Sizes:
+    """Take what was asked for, or the default of `plan_local` and all of a pool that has so much free."""
     return Sizes(
-        local_bytes=local_bytes,
-        remote_bytes=remote_bytes,
+        local_bytes=plan_local(local),
+        remote_bytes=free_bytes // replicas if remote is None else parse_remote(remote),
         replicas=replicas,
+        is_remote_limited=remote is not None,
         is_default=local is None,
         may_grow=_may_grow(local),
     )
@@ -97,6 +97,19 @@ def plan_sizes_alone(local: str | None) -> Sizes:
     return Sizes(
         local_bytes=plan_local(local), remote_bytes=0, replicas=1, is_default=local is None, may_grow=_may_grow(local)
     )
+
+
+def for_swap(sizes: Sizes) -> Sizes:
+    """A swap area is reserved at once, so by default it takes half of what is free. Raises CommandFailed."""
+    if sizes.is_remote_limited:
+        return sizes
+    if sizes.remote_bytes // 2 < REMOTE_BYTES_MIN:
+        raise CommandFailed(
+            f"the other machines have {format_size(sizes.remote_bytes * sizes.replicas)} free; the default is half of "
+            f"that, and at least {format_size(sizes.replicas * REMOTE_BYTES_MIN)} is needed. Lend more with `weft up` "
+            "on another machine"
+        )
+    return replace(sizes, remote_bytes=sizes.remote_bytes // 2, is_remote_limited=True)
 
 
 def _may_grow(local: str | None) -> bool:

@@ -65,7 +65,7 @@ mod _native {
         fail_at_exit,
         gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, load_gpu_kernel},
         guests::{Guest, find_guest_kernel_obstacle, qemu_library},
-        job_pager::serve_job,
+        job_pager::{prepare_page_file, serve_job},
         mounting::{Mount, RegionFile},
         numpy_allocator::ArrayAllocator,
         peer::{Advert, Peer},

@@ -29,7 +29,7 @@ impl RegionWriter for Mutex<Box<dyn PageSink>> {
     }
 }
 
-/// Memory on lenders that only this pager uses.
+/// Memory on lenders, or a file, that only this pager uses.
 pub struct Region {
     /// Reads it.
     pub source: Arc<dyn PageSource>,

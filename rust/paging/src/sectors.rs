@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use crate::PAGE_BYTES;
 
@@ -28,8 +29,16 @@ struct Region {
     /// For each chunk, its free sectors as bits.
     free: Vec<u64>,
     used: u32,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Usable,
+    /// None of its sectors is allocated for now.
+    Suspended,
     /// A write has failed, and may still arrive. So none of its sectors is allocated again.
-    is_retired: bool,
+    Retired,
 }
 
 /// The regions, by their first sectors.
@@ -66,12 +75,12 @@ impl Sectors {
             |first: &u32| first.checked_add(len).is_some_and(|end| self.regions.range(*first..end).count() == 0);
         let Some(first) = [0].into_iter().chain(ends).find(is_free).filter(|_| len > 0) else { return };
         let (references, free) = (vec![0; len as usize], vec![u64::MAX; chunks as usize]);
-        self.regions.insert(first, Region { number, references, free, used: 0, is_retired: false });
+        self.regions.insert(first, Region { number, references, free, used: 0, state: State::Usable });
         self.chunks.extend((0..chunks).map(|chunk| (Reverse(CHUNK_SECTORS), first + chunk * CHUNK_SECTORS)));
     }
 
     fn usable(&self) -> impl Iterator<Item = &Region> {
-        self.regions.values().filter(|region| !region.is_retired)
+        self.regions.values().filter(|region| region.state == State::Usable)
     }
 
     /// How many sectors there are, free or not.
@@ -82,6 +91,25 @@ impl Sectors {
     /// How many sectors can be allocated.
     pub fn free_count(&self) -> u64 {
         self.usable().map(|region| region.references.len() as u64 - u64::from(region.used)).sum()
+    }
+
+    /// How many sectors are in use in the regions with these numbers.
+    pub fn used_count(&self, is_counted: impl Fn(usize) -> bool) -> u64 {
+        self.regions.values().filter(|region| is_counted(region.number)).map(|region| u64::from(region.used)).sum()
+    }
+
+    /// The pages of a region that are in chunks without any reference.
+    pub fn empty_runs(&self, number: usize) -> Vec<Range<u64>> {
+        let Some(region) = self.regions.values().find(|region| region.number == number) else { return Vec::new() };
+        let (mut runs, mut start) = (Vec::new(), 0);
+        for chunks in region.free.chunk_by(|one, next| one == next) {
+            let end = start + chunks.len() as u64 * u64::from(CHUNK_SECTORS);
+            if chunks[0] == u64::MAX {
+                runs.push(start..end);
+            }
+            start = end;
+        }
+        runs
     }
 
     /// Allocates `count` sectors with one reference each, or none.
@@ -122,7 +150,7 @@ impl Sectors {
         let free = &mut region.free[offset / CHUNK_SECTORS as usize];
         *free |= 1 << (sector.0 % CHUNK_SECTORS);
         let (count, first) = (free.count_ones(), sector.0 / CHUNK_SECTORS * CHUNK_SECTORS);
-        if !region.is_retired {
+        if region.state == State::Usable {
             self.chunks.remove(&(Reverse(count - 1), first));
             self.chunks.insert((Reverse(count), first));
         }
@@ -139,11 +167,32 @@ impl Sectors {
         (region, (sector.0 - first) as usize)
     }
 
-    /// Stops allocating from a region.
+    /// Stops allocating from a region for good.
     pub fn retire(&mut self, number: usize) {
-        if let Some((first, region)) = self.regions.iter_mut().find(|(_, region)| region.number == number) {
-            region.is_retired = true;
-            self.chunks.retain(|(_, chunk)| !(*first..first + region.references.len() as u32).contains(chunk));
+        self.set_state(number, State::Retired);
+    }
+
+    /// Stops allocating from a region until it is [resumed](Self::resume).
+    pub fn suspend(&mut self, number: usize) {
+        self.set_state(number, State::Suspended);
+    }
+
+    /// Allocates from a suspended region again.
+    pub fn resume(&mut self, number: usize) {
+        self.set_state(number, State::Usable);
+    }
+
+    fn set_state(&mut self, number: usize, state: State) {
+        let found = self.regions.iter_mut().find(|(_, region)| region.number == number);
+        let Some((&first, region)) = found.filter(|(_, region)| region.state != State::Retired) else { return };
+        region.state = state;
+        for (index, free) in (0..).zip(&region.free) {
+            let chunk = (Reverse(free.count_ones()), first + index * CHUNK_SECTORS);
+            if state == State::Usable && *free != 0 {
+                self.chunks.insert(chunk);
+            } else {
+                self.chunks.remove(&chunk);
+            }
         }
     }
 
@@ -154,12 +203,17 @@ impl Sectors {
     }
 
     /// Removes an empty region that would not be wanted again soon, and returns its number. Region 0 stays, because the job
-    /// reports its use with that lease.
+    /// reports its use with the oldest lease.
     pub fn remove_surplus(&mut self) -> Option<usize> {
         let (free, capacity) = (self.free_count(), self.capacity());
         let is_surplus = |len: u64| free - len >= next_region_sectors(capacity - len) * 3 / 4;
         let (&first, &Region { number, .. }) = self.regions.iter().rev().find(|(_, region)| {
-            region.used == 0 && region.number != 0 && (region.is_retired || is_surplus(region.references.len() as u64))
+            let is_unwanted = match region.state {
+                State::Usable => is_surplus(region.references.len() as u64),
+                State::Suspended => false,
+                State::Retired => true,
+            };
+            region.used == 0 && region.number != 0 && is_unwanted
         })?;
         self.retire(number);
         self.regions.remove(&first);
@@ -215,6 +269,30 @@ mod tests {
         sectors.add(0, 128 * PAGE_BYTES);
         assert!(sectors.allocate(100).is_some());
         assert_eq!(sectors.wanted_bytes(), None);
+    }
+
+    #[test]
+    fn suspended_region_offers_its_free_sectors_again_unless_it_was_retired() {
+        let (mut sectors, taken) = filled(128);
+        let capacity = sectors.capacity();
+        sectors.suspend(0);
+        sectors.release(taken[3]);
+        assert_eq!((sectors.allocate(1), sectors.wanted_bytes().is_some()), (None, true));
+        sectors.resume(0);
+        let rest = sectors.allocate(capacity as usize - 127).unwrap();
+        assert_eq!(rest.iter().filter(|sector| taken.contains(sector)).collect::<Vec<_>>(), [&taken[3]]);
+        sectors.release(taken[4]);
+        sectors.retire(0);
+        sectors.suspend(0);
+        sectors.resume(0);
+        assert_eq!(sectors.allocate(1), None);
+    }
+
+    #[test]
+    fn empty_runs_have_no_sector_in_use() {
+        let (mut sectors, taken) = filled(256);
+        taken.into_iter().filter(|sector| ![70, 255].contains(&sector.0)).for_each(|sector| sectors.release(sector));
+        assert_eq!(sectors.empty_runs(0), [0..64, 128..192, 256..sectors.capacity()]);
     }
 
     #[test]

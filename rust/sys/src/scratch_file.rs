@@ -40,7 +40,14 @@ impl ScratchFile {
     /// # Errors
     /// `folder` cannot be written to, or is in memory itself.
     pub fn on_disk(folder: &Path) -> io::Result<Self> {
-        let file = open(folder, OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)?;
+        Self::adopt(open(folder, OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)?)
+    }
+
+    /// Takes an empty file that has no name.
+    ///
+    /// # Errors
+    /// It is in memory.
+    pub fn adopt(file: OwnedFd) -> io::Result<Self> {
         if is_in_memory(&file)? {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "this directory is on an in-memory file system"));
         }

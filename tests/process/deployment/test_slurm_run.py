@@ -118,7 +118,7 @@ def test_tasks_of_one_node_share_its_memory(cluster: Slurm) -> None:
 def test_job_of_one_node_only_compresses(cluster: Slurm) -> None:
     program = f"print(len(bytearray(b'x') * ({2 * MEM_MIB} << 20)) >> 20)"
     output = run(cluster, PRIVILEGED, f'weft job -- weft run -- python -c "{program}"', "--nodes=1")
-    warning = "weft: no other node lends memory, so memory over .* is only compressed; request --nodes=2 or more"
+    warning = "weft: no other node lends memory, so memory over .* stays on this node; request --nodes=2 or more"
     assert re.fullmatch(f"{warning}\n{2 * MEM_MIB}\n", output)
 
 

@@ -27,7 +27,7 @@ pytestmark = [
 ]
 
 
-RUN = (sys.executable, "-m", "weft.cli", "run", "--local", "16MiB")
+RUN = (sys.executable, "-m", "weft.cli", "run", "--local", "16MiB", "--disk", "off")
 WHOLE_S = 4 * DEADLINE_S
 
 

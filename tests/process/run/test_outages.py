@@ -1,5 +1,5 @@
-"""A job waits for memory that is unreachable, within its limit. Stopped processes stand for the network here, and
-`tests/chaos/outage.py` cuts a real one.
+"""Without a disk, a job waits for unreachable memory within its limit. Stopped processes stand for the network here,
+and `tests/chaos/outage.py` cuts a real one.
 """
 
 import pickle
@@ -37,8 +37,15 @@ GROWING = """int main(int count, char **sizes) {
     if (count > 2 && fork()) return wait(&count), count != 0;
     write(1, text, sprintf((char *)text, "filled %d\\n", getpid())), read(0, text, 1);
     for (; at < 20 << 20; at++) data[at] = random() << 33 ^ random();
+    write(1, "grown\\n", 6);
     for (srandom(1), at = 0; at < 20 << 20; at++) if (data[at] != (random() << 33 ^ random())) return 1;
 }"""
+
+
+def build_growing(folder):
+    headers = [f"-include{name}.h" for name in ("stdio", "stdlib", "unistd", "sys/wait")]
+    subprocess.run(["cc", "-w", *headers, "-xc", "-", "-o", folder / "grow"], input=GROWING.encode(), check=True)
+    return str(folder / "grow")
 
 
 @pytest.fixture
@@ -69,9 +76,7 @@ def filled(pool, options=""):
 )
 def test_growing_job_waits_within_its_limit(lenders, tmp_path, arguments, outage_s):
     """Each outage is long enough that the job exceeds its limit with `--outage-timeout 0`."""
-    headers = [f"-include{name}.h" for name in ("stdio", "stdlib", "unistd", "sys/wait")]
-    subprocess.run(["cc", "-w", *headers, "-xc", "-", "-o", tmp_path / "grow"], input=GROWING.encode(), check=True)
-    job = start(lenders, "--local 24MiB --remote 400MiB", str(tmp_path / "grow"), *arguments)
+    job = start(lenders, "--local 24MiB --remote 400MiB", build_growing(tmp_path), *arguments)
     status = Path(f"/proc/{job.line_with('filled', 4 * DEADLINE_S).split()[1]}/status")
     limit_mib = 24 + 32  # With the allowance for unpaged memory.
     with outage(lenders):

@@ -176,7 +176,8 @@ def test_program_outlives_a_lender_with_replicas(pool: Pool) -> None:
 
 def test_report_that_crosses_a_new_layout_does_not_confirm_it(pool):
     """Otherwise a copy would begin while the program still writes to the old replica alone."""
-    region = RemoteRegion(pool.cluster, "region", 8 * MIB, replicas=1, number=0, say=lambda *_: None)
+    region = RemoteRegion(pool.cluster, "region", 8 * MIB, replicas=1, say=lambda *_: None)
+    region.start(0)
     try:
         region.set_layout([], [], [], [])
         for layouts, is_settled, is_confirmed in ((0, True, False), (1, False, False), (1, True, True)):

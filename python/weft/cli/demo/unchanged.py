@@ -37,7 +37,7 @@ def run_unchanged(console: Console, crew: Crew, url: str, corpus: Corpus) -> Non
     given, needed = format_size(LOCAL_BYTES), format_size(_SORTED_BYTES)
     console.print(f"\nunmodified GNU sort needs {needed}, and gets {given} of local memory:")
     console.print(f"  weft run --local {LOCAL_BYTES >> 20}MiB -- sort …")
-    sizes = ("--local", str(LOCAL_BYTES), "--remote", str(REMOTE_BYTES))
+    sizes = ("--local", str(LOCAL_BYTES), "--remote", str(REMOTE_BYTES), "--disk", "off")
     program = crew.start(
         "sort", "-m", "weft.cli", "run", "--library", *sizes, "--", "sh", "-c", command, environment={COORDINATOR: url}
     )

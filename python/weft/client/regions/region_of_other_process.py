@@ -27,6 +27,7 @@ from weft.client.regions.temporary_regions import with_space
 from weft.client.regions.undetached_attachments import release_lease
 from weft.dataplane import RdmaRecord
 from weft.model.errors import CapacityExceeded
+from weft.runtime.periodic import PeriodicTasks
 
 Say = Callable[[str, Mapping[str, Any]], None]
 """Sends a message of this name to the pager."""
@@ -44,21 +45,18 @@ class RemoteRegion:
         size_bytes: int,
         *,
         replicas: int,
-        number: int,
         say: Say,
         job: Callable[[], JobUse] | None = None,
     ) -> None:
-        """Make the region. Raises as `Region.attach` does.
-
-        `number` tells the temporary regions of a job apart. The result of `job` is sent with each report.
-        """
+        """Make the region. Raises as `Region.attach` does. The result of `job` is sent with each report."""
         self.region = name
         self.closed = False
         self._sent_layouts = self._settled_layouts = 0
         self._faults = FaultsBody()
         self._refusing: set[str] = set()
         self._is_failing = False
-        self._number, self._say = number, say
+        self._number, self._say = 0, say
+        self._renewal: PeriodicTasks | None = None
         opened, self._lock = _make_region(session, name, size_bytes, replicas)
         self.size_bytes = opened.region.size_bytes
         self._lease = CoordinatorLease(session, opened, transport_settings()[1])
@@ -66,7 +64,8 @@ class RemoteRegion:
         lenders = self._lease.transports.lenders(prefer_loopback(endpoint_records(opened.endpoints)))
         cluster_id = session.ask(session.coordinator.cluster_id())
         tls = config.read_tls(os.environ)
-        info = {
+        self._lenders = lenders
+        self._info = {
             "size_bytes": self.size_bytes,
             "cluster_id": list(cluster_id),
             "secret": list(session.secret),
@@ -86,8 +85,12 @@ class RemoteRegion:
                 "key": tls.key.decode(),
             },
         }
-        self._renewal = start_renewal(self, self._lease, lenders)
-        say("region", info)
+
+    def start(self, number: int) -> None:
+        """Give the region to the pager, which knows it by this number, and keep its lease."""
+        self._number = number
+        self._renewal = start_renewal(self, self._lease, self._lenders)
+        self._say("region", self._info)
 
     def report(self, use: Mapping[str, int], local_bytes: int) -> None:
         """Take what the lease's thread reports next: the memory of the whole job, with one of its regions."""
@@ -115,7 +118,8 @@ class RemoteRegion:
     def end(self) -> None:
         """Release the lease. The region ends with it."""
         self.closed = True
-        self._renewal.stop()
+        if self._renewal is not None:
+            self._renewal.stop()
         release_lease(self._lease, self._lock, _RELEASE_TIMEOUT_S)
 
     def renew_grant(self, grant: bytes) -> None:

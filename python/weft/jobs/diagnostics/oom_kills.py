@@ -32,11 +32,20 @@ class _Sample(NamedTuple):
 
 
 class OomWatch:
-    """Follows snapshots of a job. `prepare` gets the explanation in advance, in case this process is killed too."""
+    """Follows snapshots of a job. `prepare` gets the explanation in advance, in case this process is killed too.
+
+    `refusal` returns why the job gets no more space for evicted pages, with the remedies, or nothing.
+    """
 
     def __init__(
-        self, local_bytes: int, prepare: Callable[[Path, int, str], None], counter: Path | None = None
+        self,
+        local_bytes: int,
+        prepare: Callable[[Path, int, str], None],
+        counter: Path | None = None,
+        *,
+        refusal: Callable[[], str] = str,
     ) -> None:
+        self._refusal = refusal
         self._local_bytes, self._prepare = local_bytes, prepare
         self._counter = counter or find_kill_counter()
         self._kills = self._count_kills()
@@ -73,7 +82,7 @@ class OomWatch:
 
     def _explain(self, event: str, samples: Mapping[int, _Sample]) -> str:
         limit, found = format_size(measure_memory().total_bytes), self._describe(list(samples.values()))
-        return f"weft: {event}; this machine or cgroup has {limit}. {found}. {_REMEDY}"
+        return f"weft: {event}; this machine or cgroup has {limit}. {found}"
 
     def _sample(self, process: int, snapshot: Snapshot) -> _Sample:
         before, use, unpaged_bytes = self._samples.get(process), snapshot.uses[process], snapshot.unpaged_bytes(process)
@@ -86,7 +95,7 @@ class OomWatch:
         return _Sample(use, unpaged_bytes, cause, explained_bytes)
 
     def _describe(self, samples: list[_Sample]) -> str:
-        """Name the largest memory that could not be paged."""
+        """Name the largest memory that could not be paged, or else the lack of space, with a remedy."""
         small = [sample.unpaged_bytes for sample in samples if sample.cause is None]
         holders = [
             *((one.unpaged_bytes, one.use.name, one.cause) for one in samples if one.cause is not None),
@@ -96,11 +105,13 @@ class OomWatch:
             holders.append((sum(small), f"{len(small)} processes", SMALL_PROCESSES))
         size_bytes, holder, cause = max(holders, default=(0, "", ""))
         if size_bytes > _ORDINARY_BYTES:
-            return f"Shortly before, {holder} had {format_size(size_bytes)} that could not be paged: {cause}"
+            return f"Shortly before, {holder} had {format_size(size_bytes)} that could not be paged: {cause}. {_REMEDY}"
+        if refusal := self._refusal():
+            return f"Its pages could not be evicted: {refusal}"
         resident = format_size(sum(sample.use.private_bytes for sample in samples))
         return (
             f"At the last sample, the job had {resident} resident, with --local {format_size(self._local_bytes)}; "
-            "files in tmpfs and other programs count too"
+            f"files in tmpfs and other programs count too. {_REMEDY}"
         )
 
     def _count_kills(self) -> int:

@@ -28,7 +28,7 @@ def count_shards(env: Mapping[str, str], cpu_count: int, sizes: Sizes) -> int:
     """How many shards the pager has. Raises `Misconfigured`."""
     default = min(cpu_count // _CPUS_PER_SHARD, sizes.local_bytes // _LOCAL_BYTES_PER_SHARD, _SHARDS_MAX)
     # Without lenders, every evicted page is compressed while the program waits.
-    least = 1 if sizes.remote_bytes else min(cpu_count, 2)
+    least = 1 if sizes.has_lenders else min(cpu_count, 2)
     return config.count_of(env, "WEFT_RUN_SHARDS", max(least, default), highest=_SHARDS_MAX)
 
 
@@ -51,7 +51,7 @@ class PagerChannel:
     def serve(self, outage_timeout_s: float) -> None:
         """Run the pager until `stop` is called. Raises OSError."""
         listener, control = self._listener.fileno(), self._pager_end.fileno()
-        sizes = self._sizes.local_bytes, self._sizes.remote_bytes
+        sizes = self._sizes.local_bytes, self._sizes.has_lenders, self._sizes.disk_bytes > 0
         other = self._file_listener.fileno() if self.socket_path else None
         try:
             serve_job(listener, control, self.token, *sizes, outage_timeout_s, self._shards, other)

@@ -20,16 +20,18 @@ class Summary:
         self._most_evicted = self._last = Use()
         self._paged_count = self._evicted_pages_max = 0
         self._has_warned_of_stalls = False
+        self._disk_bytes, self._disk_reason = 0, ""
 
     @property
     def has_evicted(self) -> bool:
         """Whether any memory was compressed or remote."""
         return self._last.evicted_pages > 0 or self._most_evicted.evicted_bytes > 0
 
-    def note(self, use: Use, now_s: float) -> None:
+    def note(self, use: Use, now_s: float, disk_reason: str = "") -> None:
         """Take a report. Warns once if the job is stalled much of the time."""
         self._last, self.peak_bytes = use, max(self.peak_bytes, use.peak_bytes)
         self._most_evicted = max(self._most_evicted, use, key=lambda one: (one.evicted_bytes, one.here_bytes))
+        self._disk_bytes, self._disk_reason = max(self._disk_bytes, use.disk_bytes), disk_reason
         part = self.stalls.note(use.stalled_us / 1e6, now_s)
         if part >= STALLED_PART_MIN and not self._has_warned_of_stalls and self._outage.age_s(now_s) >= WINDOW_S:
             self._has_warned_of_stalls = True
@@ -37,6 +39,7 @@ class Summary:
             name = measure_process(max(managed, key=managed.__getitem__, default=0)).name or self._name
             when, free_bytes = f"the last {WINDOW_S:.0f} s", measure_memory().available_bytes + use.here_bytes
             self._warn(describe_stalls(name, part, when, self.peak_bytes, free_bytes, may_grow=True))
+            self._explain_disk()
 
     def note_exit(self, name: str, evicted_pages: int) -> None:
         """Take the result of a process."""
@@ -54,15 +57,21 @@ class Summary:
         if is_wanted or (part >= STALLED_PART_MIN and WINDOW_S <= wall_s <= self._outage.age_s(now_s)):
             free_bytes = measure_memory().available_bytes
             self._warn(describe_stalls(self._name, part, f"its {wall_s:.1f} s", self.peak_bytes, free_bytes))
+            self._explain_disk()
+
+    def _explain_disk(self) -> None:
+        if self._disk_bytes:
+            self._warn(f"the job had up to {format_size(self._disk_bytes)} on {self._disk_reason}")
 
     def _describe(self) -> str:
         peak, last = self._most_evicted, self._last
         processes = f"; {self._paged_count} processes were paged" if self._paged_count > 1 else ""
+        where = "remote or on disk" if self._disk_bytes else "remote"
         return (
             f"{self._name} had {format_size(max(0, peak.here_bytes - peak.compressed_memory_bytes))} uncompressed, "
             f"{format_size(peak.compressed_bytes)} compressed to {format_size(peak.compressed_memory_bytes)} and "
-            f"{format_size(peak.away_bytes)} remote; {last.evicted_pages:,} pages were evicted, "
-            f"{last.compressed_faults:,} faults hit the compressed tier, and {last.remote_faults:,} were remote"
+            f"{format_size(peak.away_bytes)} {where}; {last.evicted_pages:,} pages were evicted, "
+            f"{last.compressed_faults:,} faults hit the compressed tier, and {last.remote_faults:,} were {where}"
             f"{processes}"
         )
 

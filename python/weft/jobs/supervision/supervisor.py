@@ -20,6 +20,7 @@ from weft.jobs.diagnostics.heap_limits import HeapLimits
 from weft.jobs.diagnostics.job_peak import JobPeak
 from weft.jobs.diagnostics.oom_kills import OomWatch
 from weft.jobs.diagnostics.system_failures import describe_system_failure
+from weft.jobs.disk import Disk
 from weft.jobs.messages import warn
 from weft.jobs.outage_notice import OutageNotice
 from weft.jobs.process_tree import descendants
@@ -28,6 +29,7 @@ from weft.jobs.supervision import sampler
 from weft.jobs.supervision.budget_keeper import BudgetKeeper
 from weft.jobs.supervision.excess import describe_excess
 from weft.jobs.supervision.job_use import command_line, job_use
+from weft.jobs.supervision.lender_regions import LenderRegions
 from weft.jobs.supervision.pager_channel import PagerChannel
 from weft.jobs.supervision.summary import Summary
 from weft.jobs.supervision.temporary_regions import TemporaryRegions
@@ -48,21 +50,30 @@ class Supervisor:
     """Serves the processes below this one, in threads, until its `with` block ends."""
 
     def __init__(
-        self, cluster: Cluster | None, region: str, command: Sequence[str], sizes: Sizes, *, is_verbose: bool = False
+        self,
+        cluster: Cluster | None,
+        region: str,
+        command: Sequence[str],
+        sizes: Sizes,
+        disk: Disk,
+        *,
+        outage_timeout_s: float = 0.0,
+        is_verbose: bool = False,
     ) -> None:
-        """`region` begins the names of the temporary regions. Without a cluster there are none."""
+        """`region` begins the names of the temporary regions on lenders."""
         self.has_lost_page = False
         """Whether a process has needed a page that was lost."""
+        self.has_lost_disk_page = False
+        """Whether such a page was on a disk."""
+        self._disk = disk
         self._region, self._command, self._sizes, self._is_verbose = region, command_line(command), sizes, is_verbose
-        timeout_s = 0.0 if cluster is None else cluster.outage_timeout_s
-        self._outage = OutageNotice(timeout_s, lambda line: click.echo(line, err=True), self._kill)
+        self._outage = OutageNotice(outage_timeout_s, lambda line: click.echo(line, err=True), self._kill)
         self._pager = PagerChannel(sizes)
-        self._regions = TemporaryRegions(
-            cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use
-        )
+        lenders = LenderRegions(cluster, region, sizes, self._outage, self._pager.send, self._job_use)
+        self._regions = TemporaryRegions(lenders, disk, self._pager.send)
         self._budget = BudgetKeeper(sizes, self._use, self._pager.send)
         self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, warn)
-        self._oom_watch = OomWatch(sizes.local_bytes, self._prepare_oom_report)
+        self._oom_watch = OomWatch(sizes.local_bytes, self._prepare_oom_report, refusal=lambda: self._regions.refusal)
         self._heap_limits = HeapLimits()
         self._peak = JobPeak(lambda: self._summary.has_evicted)
         self._watchdog: Watchdog | None = None
@@ -75,7 +86,8 @@ class Supervisor:
     def variable(self) -> str:
         """The value of WEFT_RUN, with which processes find the pager."""
         pager, sizes = self._pager, self._sizes
-        return f"{pager.socket_name} {pager.token} {sizes.local_bytes} {sizes.remote_bytes} {pager.socket_path}".strip()
+        outside_bytes = sizes.remote_bytes + sizes.disk_bytes
+        return f"{pager.socket_name} {pager.token} {sizes.local_bytes} {outside_bytes} {pager.socket_path}".strip()
 
     def start(self) -> None:
         """Begin to serve. The program's process exists already, so it inherits no thread's locks."""
@@ -180,6 +192,10 @@ class Supervisor:
                 self._outage.note(time.monotonic() - message["age_ms"] / 1_000)
             case "page_lost":
                 self.has_lost_page = True
+                self.has_lost_disk_page |= message["is_on_disk"]
+            case "disk_failed":
+                if self._disk.note_failure(message["folder"], message["detail"]):
+                    warn(f"the job writes no more pages to the disk of {message['folder']}: {message['detail']}")
             case "process_ended":
                 self._use_expires_s = time.monotonic() + _SILENT_S
                 self._summary.note_exit(message["name"], message["evicted_pages"])
@@ -193,7 +209,7 @@ class Supervisor:
         self._regions.report(use)
         self._outage.check(time.monotonic())
         with suppress(*_SHORTAGES):
-            self._summary.note(use, time.monotonic())
+            self._summary.note(use, time.monotonic(), self._regions.disk_reason)
 
     def _use(self) -> Use:
         is_current = time.monotonic() < self._use_expires_s

@@ -1,51 +1,35 @@
-"""Allocates and frees a job's remote memory, in temporary regions."""
+"""Answers the pager's requests for temporary regions: from lenders if they have space, and otherwise from a disk."""
 
-import itertools
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
-from weft.client import Cluster, JobUse
 from weft.client.regions.region_of_other_process import RemoteRegion, Say
-from weft.jobs.outage_notice import OutageNotice
-from weft.jobs.sizes import Sizes
-from weft.jobs.supervision.region_retries import RegionRetries
+from weft.jobs.disk import Disk
+from weft.jobs.supervision.lender_regions import LenderRegions
 from weft.jobs.supervision.use import Use
-from weft.model.constants import MIB
 from weft.model.errors import CapacityExceeded, WeftError
-from weft.model.sizes import format_size
-
-# A region smaller than this is not worth its connections.
-_REGION_BYTES_MIN: Final = 8 * MIB
-_LAST_REGION_BYTES_MIN: Final = MIB
 
 
 class TemporaryRegions:
-    """The temporary regions of one job. `region` begins their names. Without a cluster, every request is refused.
+    """The temporary regions of one job. The pager owns those on a disk.
 
     Requests are queued: one may wait for a dead lender, which is replaced only if the pager's reports are read.
     """
 
-    def __init__(
-        self,
-        cluster: Cluster | None,
-        region: str,
-        sizes: Sizes,
-        *,
-        outage: OutageNotice,
-        send: Say,
-        job: Callable[[], JobUse],
-    ) -> None:
-        self._cluster, self._region, self._sizes = cluster, region, sizes
-        self._send, self._job = send, job
-        self._retried = RegionRetries(outage)
-        self._names = itertools.count(1)
+    def __init__(self, lenders: LenderRegions, disk: Disk, send: Say) -> None:
+        self.disk_reason = ""
+        """Where the last region on a disk is, and why."""
+        self.refusal = ""
+        """Why the last request was refused, if it was."""
+        self._lenders, self._disk, self._send = lenders, disk, send
         self._regions: dict[int, RemoteRegion] = {}
+        """Those on lenders."""
         self._next_number = 0
         self._added = threading.Condition()
         self._requests = SimpleQueue[Callable[[], None] | None]()
@@ -82,52 +66,47 @@ class TemporaryRegions:
             region.note_state(**state)
 
     def report(self, use: Use) -> None:
-        """Have `weft top` show the job with its first region."""
-        if (region := self._regions.get(0)) is not None:
-            region.report(msgspec.structs.asdict(use), use.budget_bytes)
+        """Have `weft top` show the job with its oldest region on lenders."""
+        if regions := list(self._regions.values()):
+            regions[0].report(msgspec.structs.asdict(use), use.budget_bytes)
 
     def _answer(self, size_bytes: int) -> None:
         try:
-            region = self._make(size_bytes)
+            self._add(size_bytes)
         except (WeftError, OSError) as refusal:
             # The pager asks early, so this may do no harm. It returns the reason if it exceeds its budget.
-            self._send("no_region", {"reason": str(refusal)})
+            self.refusal = f"{str(refusal).rstrip('.')}. Also, {self._disk.describe_lack()}"
+            self._send("no_region", {"reason": self.refusal})
             return
+        self.refusal = ""
         with self._added:
-            self._regions[self._next_number] = region
             self._next_number += 1
             self._added.notify_all()
+
+    def _add(self, size_bytes: int) -> None:
+        """A job waits for unreachable lenders only if no disk has space."""
+        held_bytes = sum(region.size_bytes for region in self._regions.values())
+        if self._disk.find_space() is not None:
+            try:
+                return self._add_remote(self._lenders.make_promptly(size_bytes, held_bytes))
+            except (WeftError, OSError) as refusal:
+                with suppress(CapacityExceeded):
+                    return self._add_file(size_bytes, refusal)
+        return self._add_remote(self._lenders.make_patiently(size_bytes, held_bytes, self._hold))
+
+    def _add_remote(self, region: RemoteRegion) -> None:
+        region.start(self._next_number)
+        self._regions[self._next_number] = region
+
+    def _add_file(self, size_bytes: int, refusal: Exception) -> None:
+        file = self._disk.make_file(size_bytes)
+        self.disk_reason = f"the disk of {file.folder}, because {refusal}"
+        self._send("disk_region", file._asdict())
 
     def _free(self, number: int) -> None:
         if (region := self._regions.pop(number, None)) is not None:
             with suppress(WeftError):
                 region.end()
-
-    def _make(self, size_bytes: int) -> RemoteRegion:
-        if self._cluster is None:
-            raise CapacityExceeded(
-                "it does not fit in --local even when compressed; raise --local, or start a cluster with `weft up`"
-            )
-        left_bytes = self._sizes.remote_bytes - sum(region.size_bytes for region in self._regions.values())
-        if left_bytes < _REGION_BYTES_MIN:
-            raise CapacityExceeded(
-                f"the program has reached its {format_size(self._sizes.remote_bytes)} limit (--remote)"
-            )
-        make = partial(self._make_largest, self._cluster, size_bytes, left_bytes)
-        return self._retried.make(self._cluster, make, self._hold)
-
-    def _make_largest(self, cluster: Cluster, size_bytes: int, left_bytes: int) -> RemoteRegion:
-        name, number = f"{self._region}/{next(self._names)}", self._next_number
-        wanted_bytes, replicas = min(size_bytes, left_bytes), self._sizes.replicas
-        # The free memory is only an upper bound: replicas need space on different lenders.
-        while wanted_bytes >= min(size_bytes, _LAST_REGION_BYTES_MIN):
-            with suppress(CapacityExceeded):
-                return RemoteRegion(
-                    cluster, name, wanted_bytes, replicas=replicas, number=number, say=self._send, job=self._job
-                )
-            wanted_bytes = min(wanted_bytes, cluster.capacity().free_bytes // replicas) // 2
-        lack = "the other machines are full" if replicas == 1 else f"fewer than {replicas} lenders have free memory"
-        raise CapacityExceeded(f"{lack}; `weft up` on another machine lends more")
 
     def _hold(self) -> bool:
         """Have the pager keep its budget, because its next region is late. Returns whether it still needs that."""

@@ -25,6 +25,9 @@ class Use(Struct, frozen=True, kw_only=True):
     compressed_bytes: int = 0
     compressed_memory_bytes: int = 0
     away_bytes: int = 0
+    """Content that is only on lenders or disks."""
+    disk_bytes: int = 0
+    """The space that is in use on disks."""
     peak_bytes: int = 0
     stalled_us: int = 0
     faults: int = 0

@@ -75,7 +75,7 @@ fn start() {
 fn read_job(setting: &str) -> Option<Job> {
     let mut words = setting.split(' ');
     let (socket, token) = (words.next()?.to_owned(), words.next()?.as_bytes());
-    let (local_bytes, remote_bytes) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    let (local_bytes, outside_bytes) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
     let owner = own_mappings::map(PAGE_BYTES + ControlArea::BYTES)?;
     let control_area = ControlArea(owner as u64 + PAGE_BYTES as u64);
     own_mappings::span(&(owner as u64..control_area.0)).wipe_in_children().ok()?;
@@ -89,7 +89,7 @@ fn read_job(setting: &str) -> Option<Job> {
         socket_path: words.next().map(str::to_owned),
         token: token.try_into().ok()?,
         local_bytes,
-        remote_bytes,
+        outside_bytes,
         control_area,
         evictor_stacks: Default::default(),
         owner,

@@ -50,7 +50,7 @@ fn record(process: &mut Process, range: Range<u64>, flags: Flags, is_empty: bool
 /// Whether an allocation may succeed. The kernel judges the part that the job's own memory cannot hold.
 pub fn may_hold(len: usize) -> bool {
     let Some(job) = STATE.job.get() else { return true };
-    let own_bytes = COMPRESSION_MAX.saturating_mul(job.local_bytes.saturating_add(job.remote_bytes));
+    let own_bytes = COMPRESSION_MAX.saturating_mul(job.local_bytes.saturating_add(job.outside_bytes));
     len as u64 <= own_bytes || own_mappings::may_commit(len - own_bytes as usize)
 }
 

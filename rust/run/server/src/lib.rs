@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  process ──faults, events──► pager ──► weft-run-policy: budget, page tables, slots
-//!  evictor ◄──remove pages───    │  └──► storage: compressed tier ──► writeback ──► regions on lenders
+//!  evictor ◄──remove pages───    │  └──► storage: compressed tier ──► writeback ──► regions on lenders or disks
 //!                                └─────► supervisor: Python, with the leases and the messages
 //! ```
 //!
@@ -10,12 +10,16 @@
 //! work on content: each has a thread that installs, hashes and compresses, one that reads from lenders, one that writes to them,
 //! and one that removes pages in the process. With a single shard, the event loop does the first two itself.
 
+mod disk;
 mod pager;
 mod process;
 mod procfs;
+mod settings;
 mod storage;
 mod supervisor;
 mod watchdog;
 mod watched;
 
-pub use pager::{Settings, serve};
+pub use disk::prepare_page_file;
+pub use pager::serve;
+pub use settings::Settings;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 
 use serde::{Deserialize, Serialize};
 use weft_page_io::Reactor;
@@ -57,7 +57,9 @@ impl Supervisor {
 #[serde(rename_all = "snake_case")]
 pub enum Said {
     /// A process has needed a page that is lost. It has not noticed yet.
-    PageLost {},
+    PageLost {
+        is_on_disk: bool,
+    },
     /// The job has last waited in vain for its memory so long ago. Repeated with every report during an outage.
     Outage {
         age_ms: u64,
@@ -78,6 +80,11 @@ pub enum Said {
         is_settled: bool,
         is_failing: bool,
         refusing: Vec<String>,
+    },
+    /// A write to the disk of this folder has failed.
+    DiskFailed {
+        folder: String,
+        detail: String,
     },
     ProcessEnded {
         name: String,
@@ -115,8 +122,10 @@ pub struct Use {
     /// The content of the compressed tier, and the part of `here_bytes` that it takes.
     pub compressed_bytes: u64,
     pub compressed_memory_bytes: u64,
-    /// Content that is only remote.
+    /// Content that is only on lenders or disks.
     pub away_bytes: u64,
+    /// The space that is in use on disks.
+    pub disk_bytes: u64,
     /// The budget that would keep everything resident: now, and at most so far.
     pub whole_bytes: u64,
     pub peak_bytes: u64,
@@ -160,6 +169,12 @@ pub enum Heard {
     /// The region that was asked for is late, because the cluster is unreachable. Repeated while that lasts.
     Outage {},
     Region(Box<TemporaryRegionInfo>),
+    /// A region in a file of [`crate::prepare_page_file`]. Python runs in this process, and gives the descriptor up.
+    DiskRegion {
+        size_bytes: u64,
+        descriptor: RawFd,
+        folder: String,
+    },
     /// There is no region to be had now.
     NoRegion {
         reason: String,

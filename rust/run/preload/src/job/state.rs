@@ -53,7 +53,8 @@ pub struct Job {
     pub socket_path: Option<String>,
     pub token: Token,
     pub local_bytes: u64,
-    pub remote_bytes: u64,
+    /// What lenders and the disk could take at the start.
+    pub outside_bytes: u64,
     pub control_area: ControlArea,
     /// The addresses of the stacks of an eviction thread's helpers, for the next eviction thread and for children.
     pub evictor_stacks: [AtomicUsize; ROUND_BLOCKS - 1],

@@ -17,6 +17,7 @@ use weft_sys::uffd::{Halt, Why};
 
 use super::Pager;
 use super::installing::{Install, Origin};
+use crate::disk::DISK_FAILED;
 use crate::process::Task;
 use crate::storage::Storage;
 use crate::storage::reads::{Purpose, Read, Reads, Request, content_of};
@@ -195,14 +196,17 @@ impl Pager {
         if self.loads.losses.insert((node.clone(), code)) {
             let cause = match *code {
                 "extent_lost" => format!("lender {node} has restarted or released the memory that held it"),
+                DISK_FAILED => format!("the disk of {node}: {detail}"),
                 _ => format!("lender {node}: {}", detail.trim_end_matches(['.', '?'])),
             };
+            let is_on_disk = *code == DISK_FAILED;
+            let remedy = if is_on_disk { "Choose another disk with --disk" } else { "Check `weft status`" };
             let message = format!(
-                "weft: page lost: part of the program's memory is unavailable: {cause}. Touching it raises SIGBUS. Check \
-                 `weft status`, then run the program again.\n"
+                "weft: page lost: part of the program's memory is unavailable: {cause}. Touching it raises SIGBUS. \
+                 {remedy}, then run the program again.\n"
             );
             let _ = io::stderr().write_all(message.as_bytes());
-            self.supervisor.say(&Said::PageLost {});
+            self.supervisor.say(&Said::PageLost { is_on_disk });
         }
     }
 

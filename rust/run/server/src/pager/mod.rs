@@ -25,13 +25,14 @@ use weft_page_removal::EvictionMethod;
 use weft_page_store::BlockCompressor;
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Job, SpaceId, ZEROED_PAGES_MAX};
-use weft_run_protocol::{Method, ROUND_BLOCKS, Token};
+use weft_run_protocol::{Method, ROUND_BLOCKS};
 use weft_sys::fork_join::ForkJoin;
 use weft_sys::memory::Mapping;
 use weft_sys::readiness::Waker;
 use weft_sys::{clock, cpu, reclaim};
 
 use crate::process::Process;
+use crate::settings::Settings;
 use crate::storage::Storage;
 use crate::storage::reads::Reads;
 use crate::supervisor::{Heard, Supervisor};
@@ -45,21 +46,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// Each shard takes at least one block of a batch.
 const SHARDS_MAX: usize = ROUND_BLOCKS;
-
-/// The options of `weft run`.
-#[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    /// What processes must present.
-    pub token: Token,
-    /// `--local`, which is the first budget.
-    pub local_bytes: u64,
-    /// `--remote`.
-    pub remote_bytes: u64,
-    /// `--outage-timeout`.
-    pub outage_timeout: Duration,
-    /// From 1 to 8.
-    pub shards: usize,
-}
 
 struct Pager {
     settings: Settings,
@@ -122,7 +108,7 @@ impl Pager {
         listeners.iter().try_for_each(|listener| rustix::io::ioctl_fionbio(listener, true))?;
         let address = SocketAddrUnix::try_from(getsockname(&listeners[0])?)?;
         let moves = EvictionMethod::of_this_machine() == EvictionMethod::Move;
-        let storage = Storage::new(settings.remote_bytes > 0, settings.shards, &options, reactor.waker())?;
+        let storage = Storage::new(&settings, &options, reactor.waker())?;
         let reads = Reads::new(options.buffer_bytes, settings.shards, reactor.waker())?;
         let mut shards = ForkJoin::default();
         while shards.thread_count() < settings.shards {

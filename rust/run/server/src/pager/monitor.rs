@@ -115,6 +115,7 @@ impl Pager {
                 self.start_round(id);
             }
         }
+        self.storage.maintain();
         if self.storage.is_scarce() {
             self.job.drop_clean_copies();
         }
@@ -165,6 +166,7 @@ impl Pager {
             compressed_bytes: self.storage.tier.count() * PAGE_BYTES,
             compressed_memory_bytes: self.storage.tier.memory_pages() * PAGE_BYTES,
             away_bytes: self.job.evicted().saturating_sub(self.storage.tier.count()) * PAGE_BYTES,
+            disk_bytes: self.storage.disk_pages() * PAGE_BYTES,
             whole_bytes: (self.job.resident() + self.job.evicted()) * PAGE_BYTES,
             peak_bytes: self.monitor.peak_pages * PAGE_BYTES,
             stalled_us: self.faults.stalled().as_micros() as u64,

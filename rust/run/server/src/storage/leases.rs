@@ -1,6 +1,7 @@
-//! Has Python lease the job's temporary regions, and keeps the connections to their lenders current.
+//! Has Python provide the job's temporary regions, and keeps the connections to their lenders current.
 
 use std::io;
+use std::os::fd::{FromRawFd, OwnedFd};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -35,16 +36,24 @@ impl RegionWriter for Sink {
 impl Storage {
     /// Requests another region before the free sectors run out.
     pub fn grow(&mut self, supervisor: &mut Supervisor) {
+        for FetchError { node, detail, .. } in self.disk_failures.drain(..) {
+            supervisor.say(&Said::DiskFailed { folder: node, detail });
+        }
         if let Some(size_bytes) = self.regions.request() {
             supervisor.say(&Said::Region { size_bytes });
         }
     }
 
-    /// Returns the regions to the pool that the job no longer needs.
+    /// Releases the regions and the disk space that the job no longer needs.
     pub fn shrink(&mut self, supervisor: &mut Supervisor) {
         while let Some(number) = self.regions.remove_surplus() {
             self.leases.remove(&number);
+            self.files.remove(&number);
             supervisor.say(&Said::ReleaseRegion { number });
+        }
+        let sectors = &self.regions.sectors;
+        for (&number, file) in &mut self.files {
+            file.trim(sectors.used_count(|other| other == number), || sectors.empty_runs(number));
         }
     }
 
@@ -54,8 +63,14 @@ impl Storage {
             Heard::Region(info) => {
                 let size_bytes = info.size_bytes;
                 let lease = Lease::open(*info, self.policy.is_link_fast())?;
-                let number = self.regions.add(size_bytes, lease.region(self.shards));
+                let number = self.regions.add(size_bytes, lease.region(self.settings.shards));
                 self.leases.insert(number, lease);
+            }
+            Heard::DiskRegion { size_bytes, descriptor, folder } => {
+                // SAFETY: the sender is this process, which has opened the descriptor and never uses it again.
+                let file = unsafe { OwnedFd::from_raw_fd(descriptor) };
+                let file = self.disks.open(file, size_bytes, &folder)?;
+                self.files.insert(self.regions.add(size_bytes, file.region(self.settings.shards)), file);
             }
             Heard::NoRegion { reason } => self.regions.refuse(reason),
             Heard::Outage {} => outage::note(),

@@ -1,5 +1,6 @@
 //! Holds the content of slots: compressed in the tier, or on its way through [`writeback`] to temporary regions.
 
+mod failed_writes;
 mod leases;
 pub mod reads;
 mod writeback;
@@ -8,14 +9,17 @@ mod writer;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
-use weft_page_io::IoOptions;
+use weft_page_io::{FetchError, IoOptions};
 use weft_page_store::{Admission, Entry, Regions, RemoteCapacity, Tier, TierPolicy, expand, slot_of};
 use weft_paging::slots::{Location, SlotId, Slots};
 use weft_run_policy::Job;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 use weft_sys::readiness::Waker;
 
+use crate::disk::{DiskFile, Disks};
+use crate::settings::Settings;
 use crate::supervisor::Excess;
 use leases::Lease;
 use writeback::Writeback;
@@ -24,29 +28,55 @@ pub struct Storage {
     pub tier: Tier,
     pub policy: TierPolicy,
     regions: Regions,
-    /// By the number of the region.
+    /// The regions on lenders, by their numbers.
     leases: BTreeMap<usize, Lease>,
+    /// Those on disks.
+    files: BTreeMap<usize, DiskFile>,
+    disks: Disks,
     writeback: Writeback,
-    has_remote: bool,
-    shards: usize,
+    /// The last error for which a region on lenders was given up.
+    lender_failure: Option<String>,
+    /// Those of disks, until Python is told.
+    disk_failures: Vec<FetchError>,
+    /// Since when the regions on lenders are suspended.
+    suspended_since: Option<Instant>,
+    settings: Settings,
 }
 
 impl Storage {
-    pub fn new(has_remote: bool, shards: usize, options: &IoOptions, waker: &Arc<Waker>) -> io::Result<Self> {
+    pub fn new(settings: &Settings, options: &IoOptions, waker: &Arc<Waker>) -> io::Result<Self> {
         Ok(Self {
             tier: Tier::default(),
             policy: TierPolicy::new(options),
             regions: Regions::default(),
             leases: BTreeMap::new(),
-            writeback: Writeback::new(shards, options, waker)?,
-            has_remote,
-            shards,
+            files: BTreeMap::new(),
+            disks: Disks::new(options.limits().fault_max()),
+            writeback: Writeback::new(settings, options, waker)?,
+            lender_failure: None,
+            disk_failures: Vec::new(),
+            suspended_since: None,
+            settings: *settings,
         })
     }
 
-    /// Whether no more remote memory is to be had than the job has.
+    /// How many sectors are in use on disks.
+    pub fn disk_pages(&self) -> u64 {
+        self.regions.sectors.used_count(|number| self.files.contains_key(&number))
+    }
+
+    /// Periodic work.
+    pub fn maintain(&mut self) {
+        self.policy.uses_disk = !self.files.is_empty() && (self.leases.is_empty() || self.disk_pages() > 0);
+        for (number, file) in &mut self.files {
+            file.note_use(self.regions.sectors.used_count(|other| other == *number));
+        }
+        self.resume_lenders_if_due();
+    }
+
+    /// Whether no more regions are to be had than the job has.
     pub fn is_scarce(&self) -> bool {
-        !self.has_remote || self.regions.refusal().is_some()
+        !(self.settings.has_lenders || self.settings.has_disk) || self.regions.refusal().is_some()
     }
 
     /// Whether that is used up too.
@@ -57,7 +87,7 @@ impl Storage {
     /// Why it is.
     pub fn shortage(&self) -> Option<(Excess, String)> {
         let refusal = self.regions.refusal().filter(|_| self.is_full())?.to_owned();
-        Some(self.writeback.failure.clone().map_or((Excess::NoRemote, refusal), |error| (Excess::WriteFailed, error)))
+        Some(self.lender_failure.clone().map_or((Excess::NoRemote, refusal), |error| (Excess::WriteFailed, error)))
     }
 
     /// Whether eviction must wait for writeback.
@@ -95,7 +125,7 @@ impl Storage {
         self.tier.remove(entry, slots);
     }
 
-    /// Stores a page on lenders.
+    /// Stores a page in a region.
     pub fn write(&mut self, page: &[u8], checksum: u64, slots: &mut Slots) -> SlotId {
         slots.insert(checksum, |id| self.writeback.push(id, page))
     }
@@ -129,7 +159,9 @@ impl Storage {
                 Location::Remote { sector, .. } => self.regions.sectors.release(sector),
             }
         }
-        self.writeback.collect(&mut job.slots, &mut self.regions, &mut self.policy);
+        for failure in self.writeback.collect(&mut job.slots, &mut self.regions, &mut self.policy) {
+            self.give_up(failure);
+        }
         self.policy.expire();
         let tier_max = self.policy.pages_max(job.budget.limit);
         while self.tier.used_pages() > tier_max && !self.is_full() && !self.writeback.is_congested() {

@@ -1,4 +1,4 @@
-//! Collects evicted content in buffers, and has them written to lenders. Until a write is acknowledged, faults read the buffer.
+//! Collects evicted content in buffers, and has them written to regions. Until a write is acknowledged, faults read the buffer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +11,8 @@ use weft_paging::slots::{Location, SlotId, Slots};
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::readiness::Waker;
 
-use super::writer::{Batch, Writer};
+use super::writer::{Batch, Failure, Writer};
+use crate::settings::Settings;
 
 const BUFFER_PAGES: usize = 64;
 /// So many buffers make one write. Eviction waits while there are enough for every writer, and as many more.
@@ -28,8 +29,6 @@ struct Buffer {
 }
 
 pub struct Writeback {
-    /// The last error for which a region was given up.
-    pub failure: Option<String>,
     buffers: BTreeMap<u32, Buffer>,
     /// The number of the buffer that is being filled.
     open: u32,
@@ -40,11 +39,11 @@ pub struct Writeback {
 }
 
 impl Writeback {
-    pub fn new(shards: usize, options: &IoOptions, waker: &Arc<Waker>) -> io::Result<Self> {
+    pub fn new(settings: &Settings, options: &IoOptions, waker: &Arc<Waker>) -> io::Result<Self> {
         let (buffers, spare) = Default::default();
-        let start = |_| Ok((Writer::start(options, Arc::clone(waker))?, Vec::new()));
-        let writers = (0..shards).map(start).collect::<io::Result<_>>()?;
-        Ok(Self { failure: None, buffers, open: 0, spare, writers, last_shard: 0 })
+        let start = |_| Ok((Writer::start(options, settings.has_disk, Arc::clone(waker))?, Vec::new()));
+        let writers = (0..settings.shards).map(start).collect::<io::Result<_>>()?;
+        Ok(Self { buffers, open: 0, spare, writers, last_shard: 0 })
     }
 
     fn buffers_max(&self) -> usize {
@@ -136,20 +135,22 @@ impl Writeback {
         }
     }
 
-    /// Takes the results of the writes that have ended. After a failure, the buffers wait for sectors in another region.
-    pub fn collect(&mut self, slots: &mut Slots, regions: &mut Regions, policy: &mut TierPolicy) {
-        (0..self.writers.len()).for_each(|shard| self.collect_from(shard, slots, regions, policy));
+    /// Takes the results of the writes that have ended. The caller must retire the regions that have failed.
+    pub fn collect(&mut self, slots: &mut Slots, regions: &mut Regions, policy: &mut TierPolicy) -> Vec<Failure> {
+        (0..self.writers.len()).filter_map(|shard| self.collect_from(shard, slots, regions, policy)).collect()
     }
 
-    fn collect_from(&mut self, shard: usize, slots: &mut Slots, regions: &mut Regions, policy: &mut TierPolicy) {
-        let Some(result) = self.writers[shard].0.take_result() else { return };
-        match &result {
+    fn collect_from(
+        &mut self,
+        shard: usize,
+        slots: &mut Slots,
+        regions: &mut Regions,
+        policy: &mut TierPolicy,
+    ) -> Option<Failure> {
+        let result = self.writers[shard].0.take_result()?;
+        if let Ok(took) = result {
             // The other writes have shared the link meanwhile.
-            Ok(took) => policy.note_transfer((self.writing_count() * BUFFER_PAGES * PAGE) as u64, *took),
-            Err((region, error)) => {
-                regions.sectors.retire(*region);
-                self.failure = Some(error.clone());
-            }
+            policy.note_transfer((self.writing_count() * BUFFER_PAGES * PAGE) as u64, took);
         }
         for number in std::mem::take(&mut self.writers[shard].1) {
             let written = self.buffers.get_mut(&number).expect("it is kept during its write");
@@ -167,5 +168,6 @@ impl Writeback {
             written.sectors.drain(..).for_each(|sector| regions.sectors.release(sector));
             self.free_if_unused(number);
         }
+        result.err()
     }
 }

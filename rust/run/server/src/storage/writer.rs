@@ -1,21 +1,30 @@
-//! A thread that writes to lenders.
+//! A thread that writes to regions.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use weft_page_io::IoOptions;
+use weft_page_io::{FetchError, IoOptions};
 use weft_page_store::{SectorBuffer, Write};
 use weft_sys::readiness::Waker;
 use weft_sys::{clock, outage};
+
+use crate::disk::DISK_FAILED;
 
 /// How long a lender may refuse writes. One that is drained or replaced does so until the next layout arrives.
 const REFUSAL_GRACE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a write took, or the region that has failed it and why.
-type Outcome = Result<Duration, (usize, String)>;
+/// How long a write took.
+type Outcome = Result<Duration, Failure>;
+
+pub struct Failure {
+    pub region: usize,
+    pub error: Option<FetchError>,
+    /// Whether a lender was unreachable during the last attempt.
+    pub is_outage: bool,
+}
 
 #[derive(Default)]
 pub struct Batch {
@@ -31,10 +40,11 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn start(options: &IoOptions, waker: Arc<Waker>) -> io::Result<Self> {
+    /// If the job `has_disk`, no write waits out an outage.
+    pub fn start(options: &IoOptions, has_disk: bool, waker: Arc<Waker>) -> io::Result<Self> {
         let ((batches, queue), (done, outcomes), options) = (sync_channel(1), sync_channel(1), *options);
         let run = move || {
-            while queue.recv().is_ok_and(|batch| done.send(perform(batch, &options, &queue)).is_ok()) {
+            while queue.recv().is_ok_and(|batch| done.send(perform(batch, &options, has_disk, &queue)).is_ok()) {
                 waker.wake();
             }
         };
@@ -51,7 +61,7 @@ impl Writer {
     }
 }
 
-fn perform(mut batch: Batch, options: &IoOptions, queue: &Receiver<Batch>) -> Outcome {
+fn perform(mut batch: Batch, options: &IoOptions, has_disk: bool, queue: &Receiver<Batch>) -> Outcome {
     let began = clock::now();
     let pause =
         || matches!(clock::asleep(RETRY_PAUSE, || queue.recv_timeout(RETRY_PAUSE)), Err(RecvTimeoutError::Timeout));
@@ -64,9 +74,12 @@ fn perform(mut batch: Batch, options: &IoOptions, queue: &Receiver<Batch>) -> Ou
         };
         failing.take_if(|(earlier, _)| *earlier != region);
         let (_, since) = *failing.get_or_insert((region, attempted));
+        let error = errors.into_iter().next();
+        let is_outage = outage::age().is_some_and(|age| age <= clock::since(attempted));
+        let is_final = (has_disk && is_outage) || error.as_ref().is_some_and(|error| error.code == DISK_FAILED);
         let may_retry = clock::since(since) < REFUSAL_GRACE || outage::is_waited_out(options.outage_timeout);
-        if !may_retry || !pause() {
-            return Err((region, errors.first().map(ToString::to_string).unwrap_or_default()));
+        if is_final || !may_retry || !pause() {
+            return Err(Failure { region, error, is_outage });
         }
     }
 }

@@ -1,0 +1,225 @@
+"""Pages that no lender takes go to a local disk. The tests damage its files, truncate them, or limit their size."""
+
+import os
+import random
+import resource
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from harness.waiting import wait_until
+from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
+from tests.process.run.test_failing_jobs import finish, start
+from tests.process.run.test_failing_jobs import in_200_mib as in_200_mib
+from tests.process.run.test_failing_jobs import pytestmark as of_jobs
+from tests.process.run.test_gate import WITHOUT_PRIVILEGES
+from tests.process.run.test_outages import build_growing, outage
+from tests.process.run.test_preload import WHOLE_S
+from weft.jobs.disk import Disk
+
+pytestmark = of_jobs
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can open the files of `weft run`")
+
+MIB = 1 << 20
+LOST = 128 + signal.SIGBUS
+ALONE = "--local 24MiB --remote 0"
+STEPPED = (sys.executable, "-W", "ignore", str(PROGRAMS / "stepped_job.py"))
+
+
+@pytest.fixture
+def folder(tmp_path):
+    if (disk := Disk([tmp_path])).find_space() is None:
+        pytest.skip(disk.describe_lack())
+    return tmp_path
+
+
+def run(pool, folder, options, *steps, **keywords):
+    job = start(pool, f"{options} --disk {folder}", *STEPPED, **keywords)
+    do(job, *steps)
+    return job
+
+
+def do(job, *steps):
+    for step in steps:
+        job.say(step)
+        job.line_with("done", 4 * WHOLE_S)
+
+
+def end(job, status=0, last="exit"):
+    """The job's messages."""
+    job.say(last)
+    return "\n".join(line for line in finish(job, status) if line != "done")
+
+
+def files_of(job, folder):
+    files = []
+    for descriptor in Path(f"/proc/{job.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            if descriptor.readlink().parent == folder and descriptor.stat().st_size > MIB:
+                files.append(descriptor)
+    return files
+
+
+def used_bytes(files):
+    total = 0
+    for file in files:
+        with suppress(FileNotFoundError):
+            total += file.stat().st_blocks * 512
+    return total
+
+
+def overwrite(file, content, offset=0):
+    with file.open("r+b", buffering=0) as opened:
+        os.pwrite(opened.fileno(), content, offset)
+        os.fsync(opened.fileno())
+
+
+def limit_file_size(job):
+    """Writes beyond the first MiB of a file then fail."""
+    resource.prlimit(job.pid, resource.RLIMIT_FSIZE, (MIB, MIB))
+
+
+@pytest.mark.parametrize("hidden", [WITHOUT_PRIVILEGES, f"after-6.1,{WITHOUT_PRIVILEGES}"], ids=["move", "copy"])
+def test_job_that_forks_needs_no_cluster(pool, folder, hidden):
+    job = run(pool, folder, f"-v {ALONE}", "grow 96", "fork", "rewrite", "check", hidden=hidden)
+    said = end(job)
+    assert f"on the disk of {folder}, because the job has no lenders" in said
+    assert "exceeded" not in said
+
+
+def test_job_of_three_times_its_cgroup_finishes(pool, folder, in_200_mib):
+    assert end(run(pool, folder, "--remote 0", "grow 600", "check", first=in_200_mib)) == ""
+
+
+def test_oom_kill_names_the_lack_of_space(pool, in_200_mib):
+    job = start(pool, "--remote 0 --disk off", *STEPPED, first=in_200_mib)
+    do(job, "grow 130")
+    job.say("grow 300")
+    assert job.wait(4 * WHOLE_S) in (137, -signal.SIGKILL)
+    assert "could not be evicted: the job has no lenders" in lines_of_program(job)[-1], job.lines
+
+
+@needs_root
+def test_file_is_nameless_encrypted_uncached_and_freed(pool, folder):
+    job = run(pool, folder, ALONE, "grow 160")
+    files = files_of(job, folder)
+    assert len(files) >= 3
+    assert list(folder.iterdir()) == []
+    for file in files:
+        flags = (file.parent.with_name("fdinfo") / file.name).read_text().split()[3]
+        assert int(flags, 8) & os.O_DIRECT
+    stored = files[0].read_bytes()
+    assert stored.count(0) < len(stored) // 2
+    assert b"a marker in every page" not in stored
+    do(job, "free")
+    wait_until(lambda: used_bytes(files_of(job, folder)) < 24 * MIB, deadline_s=WHOLE_S)
+    do(job, "grow 96", "check")
+    end(job)
+
+
+@needs_root
+@pytest.mark.parametrize("fault", ["noise", "older", "truncated"])
+def test_damaged_page_is_an_error(pool, folder, fault):
+    job = run(pool, folder, ALONE, "grow 48")
+    file = files_of(job, folder)[0]
+    if fault == "older":
+        before = file.read_bytes()
+        do(job, "rewrite", "rewrite")
+        overwrite(file, before)
+    elif fault == "noise":
+        overwrite(file, os.urandom(64 * MIB))
+    else:
+        os.truncate(file, 0)
+    said = end(job, LOST, "check")
+    cause = "a read has failed" if fault == "truncated" else "it returned different data than was stored"
+    assert f"the disk of {folder}: {cause}" in said
+    assert "--replicas" not in said
+
+
+def test_failed_write_loses_nothing(pool, folder):
+    job = run(pool, folder, ALONE, "grow 32")
+    limit_file_size(job)
+    do(job, "grow 48", "check")
+    said = end(job)
+    assert f"no more pages to the disk of {folder}: a write has failed: File too large" in said
+    assert "the local memory limit is exceeded" in said
+
+
+def test_job_fills_the_pool_then_the_disk_then_a_new_lender(own_pool, folder):
+    own_pool.lend("first", 64)
+    job = run(own_pool, folder, "-v --local 24MiB", "grow 128")
+    own_pool.lend("later", 512)
+    # On a busy machine, a request may be late and go to the disk.
+    for _ in range(8):
+        do(job, "grow 64")
+        if own_pool.cluster.capacity().free_bytes <= 448 * MIB:
+            break
+    else:
+        pytest.fail("the job took nothing of the new lender")
+    do(job, "check")
+    assert f"on the disk of {folder}" in end(job)
+
+
+@pytest.mark.parametrize("first_mib", ["0", "40"], ids=["without a region", "with a region"])
+def test_job_grows_while_its_cluster_is_unreachable(own_pool, folder, first_mib):
+    own_pool.lend("a", 512)
+    job = start(own_pool, f"-v --local 24MiB --disk {folder}", build_growing(folder), first_mib)
+    job.line_with("filled", WHOLE_S)
+    with outage(own_pool):
+        job.say("go")
+        job.line_with("grown", 2 * WHOLE_S)
+    said = "\n".join(finish(job))
+    assert f"on the disk of {folder}" in said
+    assert "exceeded" not in said
+
+
+def test_job_starts_while_its_coordinator_is_down(own_pool, folder):
+    own_pool.crew._children[0].kill()
+    job = run(own_pool, folder, "--local 24MiB", "grow 64", "check")
+    assert "uses the local disk until its cluster answers" in end(job)
+
+
+def test_folder_in_memory_is_refused(pool):
+    [refusal] = finish(start(pool, "--disk /dev/shm", "true"), 1)
+    assert "/dev/shm: this directory is on an in-memory file system" in refusal
+
+
+FAULTS = ("kill lender", "kill coordinator", "damage", "truncate", "fill disk")
+CAUSES = ("the disk of", "lender ")
+
+
+@needs_root
+@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 30))])
+def test_random_faults_give_the_right_result_or_their_cause(own_pool, folder, seed):
+    rng = random.Random(seed)
+    for name in ("a", "b"):
+        own_pool.lend(name, 32)
+    options = f"--local 24MiB --outage-timeout 5 --replicas {rng.choice([1, 2])}"
+    job = run(own_pool, folder, options, "grow 112")
+    faults = rng.sample(FAULTS, 2)
+    for fault in faults:
+        file = rng.choice(files_of(job, folder))
+        match fault:
+            case "kill lender":
+                own_pool.nodes[rng.choice("ab")].child.kill()
+            case "kill coordinator":
+                own_pool.crew._children[0].kill()
+            case "damage":
+                overwrite(file, rng.randbytes(8), rng.randrange(32 * MIB))
+            case "truncate":
+                os.truncate(file, rng.randrange(64 * MIB))
+            case "fill disk":
+                limit_file_size(job)
+    for step in (*rng.sample(["fork", "grow 32", "rewrite"], 3), "check", "exit"):
+        job.say(step)
+    status = job.wait(8 * DEADLINE_S)
+    assert "wrong data" not in job.lines
+    if status == 0:
+        assert job.lines.count("done") == 5, job.lines
+    else:
+        assert status == LOST, job.lines
+        assert any("page lost" in line and cause in line for line in job.lines for cause in CAUSES), job.lines
+        assert {"damage", "truncate", "kill lender"} & set(faults), job.lines
