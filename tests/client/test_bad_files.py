@@ -108,8 +108,8 @@ def test_damaged_compressed_member_is_refused(tmp_path: Path, compression: int) 
 
 @pytest.mark.parametrize(
     ("shape", "part"),
-    [([-2], [0, 8]), ([0.5], [0, 8]), ([3], [0, 8]), ([2], [-64, 8]), ([2], [1 << 40, 8])],
-    ids=["negative", "fraction", "longer than its part", "before the parts", "after the parts"],
+    [([-2], [0, 8]), ([0.5], [0, 8]), ([3], [0, 8]), ([2], [-64, 8]), ([2], [1 << 40, 8]), ([1 << 50, "a"], [0, 8])],
+    ids=["negative", "fraction", "longer than its part", "before the parts", "after the parts", "text"],
 )
 def test_tensor_that_contradicts_its_part_is_not_saved(shape: list[float], part: list[int]) -> None:
     read_outline(msgspec.msgpack.encode(["torch.Tensor", "float32", [2], [0, 8]]))

@@ -69,10 +69,11 @@ def outline_of(link: ArrayLink, size_bytes: int) -> Any:
         if kind not in _ARRAY_KINDS:
             return value_of(node, unpacker) if kind in _CONTAINER_KINDS else None
         type_name, shape, part = arguments[0], tuple(arguments[1]), arguments[2]
-        is_tensor = kind == "torch.Tensor"
-        dtype = np.dtype(f"V{part[1] // max(1, math.prod(shape)) or 1}") if is_tensor else dtype_of(type_name)
         if not isinstance(type_name, str) or not all(type(number) is int for number in (*shape, *part)):
             raise ValueError("an array's description has a wrong type")
+        check_shape(shape, 1)
+        is_tensor = kind == "torch.Tensor"
+        dtype = np.dtype(f"V{part[1] // max(1, math.prod(shape)) or 1}") if is_tensor else dtype_of(type_name)
         check_shape(shape, dtype.itemsize)
         if part[0] < 0 or math.prod(shape) * dtype.itemsize != part[1] or unpacker.offset(part) + part[1] > size_bytes:
             raise ValueError("an array does not fit its part")
