@@ -17,7 +17,8 @@ local = os.environ.get("LOCAL_MIB") or resource.getrusage(resource.RUSAGE_CHILDR
 with Crew({"WEFT_SECRET": "s" * 32}) as crew:
     os.environ.update(WEFT_SECRET="s" * 32, WEFT_COORDINATOR=demo.start_coordinator(crew))
     demo.start_node(crew, "a", os.environ["WEFT_COORDINATOR"], 1 << 30)
-    run = [sys.executable, "-m", "weft.cli", "run", "-v", "--local", f"{local}MiB", "--remote", "900MiB", "--"]
+    options = ["-v", "--local", f"{local}MiB", "--remote", "900MiB", "--disk", "off"]
+    run = [sys.executable, "-m", "weft.cli", "run", *options, "--"]
     paged = subprocess.run([*run, *sys.argv[1:]], stdout=subprocess.PIPE, check=True).stdout
 sys.stdout.buffer.write(native + b"\\0" + paged)
 """

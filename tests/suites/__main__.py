@@ -55,7 +55,20 @@ def main(names: list[str]) -> int:
         url = start_coordinator(crew)
         for name in ("a", "b"):
             start_node(crew, name, url, LENT_BYTES)
-        under = [sys.executable, "-m", "weft.cli", "run", "--library", "--local", "16MiB", "--remote", "900MiB", "--"]
+        under = [
+            sys.executable,
+            "-m",
+            "weft.cli",
+            "run",
+            "--library",
+            "--local",
+            "16MiB",
+            "--remote",
+            "900MiB",
+            "--disk",
+            "off",
+            "--",
+        ]
         served_environment = plain | {"WEFT_SECRET": SECRET, COORDINATOR: url}
         for name in names or SUITES | processes.SUITES:
             suite = (SUITES | processes.SUITES | system_calls.SUITES)[name](BUILD)

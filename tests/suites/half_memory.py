@@ -71,7 +71,19 @@ def main(names: list[str]) -> int:
                 continue
             peak = measure(command, plain)
             local = max(LOCAL_MIB_MIN, peak // 2)
-            under = [sys.executable, "-m", "weft.cli", "run", "--local", f"{local}MiB", "--remote", "900MiB", "--"]
+            under = [
+                sys.executable,
+                "-m",
+                "weft.cli",
+                "run",
+                "--local",
+                f"{local}MiB",
+                "--remote",
+                "900MiB",
+                "--disk",
+                "off",
+                "--",
+            ]
             output, said, served_s, status = attempt([*under, *command], served_environment)
             what = "equal" if output == right else "too slow to end" if status is None else f"DIFFERS, status {status}"
             sentence = next((line for line in said.splitlines() if line.startswith("weft:")), "")

@@ -15,6 +15,7 @@ from weft.model.sizes import format_size
 from weft.runtime.command_failed import CommandFailed
 
 _FOLDERS: Final = ("/var/tmp", "/tmp")  # noqa: S108 - the files have no name
+_SMALL_FILE_BYTES: Final = 16 * MIB
 _LEFT_PART: Final = 20
 _LEFT_BYTES_MIN: Final = 1 << 30
 _LEFT_BYTES_MAX: Final = 16 << 30
@@ -48,27 +49,39 @@ class Disk:
         self._failures: dict[Path, str] = {}
         self._shortages: dict[Path, str] = {}
 
+    @property
+    def has_folder(self) -> bool:
+        """Whether one is left that may have space."""
+        return bool(self._usable())
+
     def find_space(self) -> Space | None:
-        """The first usable folder. Only making a small file shows which that is."""
-        for folder in self._folders:
-            if (file := self._make_file(folder, PAGE_BYTES)) is not None:
-                os.close(file.descriptor)
-                return Space(file.folder, _spare_bytes(folder))
+        """The first folder that takes a small file. Those that fail although they have space are not tried again."""
+        for folder in self._usable():
+            try:
+                if (file := self._make_file(folder, PAGE_BYTES)) is not None:
+                    os.close(file.descriptor)
+                    return Space(file.folder, _spare_bytes(folder))
+            except OSError as error:
+                self._failures[folder] = _describe(error)
         return None
 
     def make_file(self, size_bytes: int) -> PageFile:
         """A file of at most this size. Raises CapacityExceeded."""
-        for folder in self._folders:
-            if (file := self._make_file(folder, size_bytes)) is not None:
-                return file
+        for folder in self._usable():
+            # A quota or `ulimit -f` may allow only a smaller one.
+            for wanted_bytes in (size_bytes, min(size_bytes, _SMALL_FILE_BYTES)):
+                try:
+                    if (file := self._make_file(folder, wanted_bytes)) is not None:
+                        return file
+                except OSError as error:
+                    self._shortages[folder] = _describe(error)
         raise CapacityExceeded(self.describe_lack())
 
     def note_failure(self, folder: str, detail: str) -> bool:
         """Make no more files in a folder whose disk has failed. Returns whether that is new."""
-        is_new = False
-        for failed in (one for one in self._folders if _printable(one) == folder and one not in self._failures):
-            self._failures[failed], is_new = detail, True
-        return is_new
+        failed = [one for one in self._usable() if _printable(one) == folder]
+        self._failures.update(dict.fromkeys(failed, detail))
+        return bool(failed)
 
     def describe_lack(self) -> str:
         """Why the last file could not be made."""
@@ -76,21 +89,17 @@ class Disk:
             return "--disk is off"
         causes = self._shortages | self._failures
         listed = "; ".join(f"{_printable(folder)}: {cause}" for folder, cause in causes.items())
-        return f"no disk takes pages ({listed}); free some space, or name a folder on a local disk with --disk"
+        return f"no disk takes pages ({listed}); free some space, or name another folder on a local disk with --disk"
+
+    def _usable(self) -> list[Path]:
+        return [folder for folder in self._folders if folder not in self._failures]
 
     def _make_file(self, folder: Path, size_bytes: int) -> PageFile | None:
-        if folder in self._failures:
+        if (size_bytes := min(size_bytes, _spare_bytes(folder))) == 0:
+            self._shortages[folder] = f"only {format_size(shutil.disk_usage(folder).free)} is free"
             return None
-        try:
-            if (spare_bytes := _spare_bytes(folder)) == 0:
-                self._shortages[folder] = f"only {format_size(shutil.disk_usage(folder).free)} is free"
-                return None
-            size_bytes = min(size_bytes, spare_bytes)
-            with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
-                return PageFile(prepare_page_file(file.fileno(), size_bytes), size_bytes, _printable(folder))
-        except OSError as error:
-            self._shortages[folder] = error.strerror or str(error)
-            return None
+        with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+            return PageFile(prepare_page_file(file.fileno(), size_bytes), size_bytes, _printable(folder))
 
 
 def choose_disk(env: Mapping[str, str], option: str | None) -> Disk:
@@ -111,6 +120,10 @@ def _spare_bytes(folder: Path) -> int:
     usage = shutil.disk_usage(folder)
     left_bytes = min(max(usage.total // _LEFT_PART, _LEFT_BYTES_MIN), _LEFT_BYTES_MAX)
     return max(0, usage.free - left_bytes) // MIB * MIB
+
+
+def _describe(error: OSError) -> str:
+    return error.strerror or str(error)
 
 
 def _printable(folder: Path) -> str:

@@ -124,7 +124,7 @@ def test_cluster_that_is_counted_on_must_answer(arguments: tuple[str, ...], vari
 def test_program_that_does_not_fit_goes_on_and_is_told(pool: Pool) -> None:
     hold = "import os, signal; kept = [os.urandom(1 << 20) for _ in range(48)]; signal.pause()"
     child = pool.run_module(*RUN[2:], "--remote", "0", "--", "python3", "-c", hold)
-    child.line_with("does not fit in --local even when compressed", WHOLE_S)
+    child.line_with("the job has no lenders; raise --local", WHOLE_S)
     assert child.process.poll() is None
 
 

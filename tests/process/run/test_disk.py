@@ -176,6 +176,22 @@ def test_job_grows_while_its_cluster_is_unreachable(own_pool, folder, first_mib)
     assert "exceeded" not in said
 
 
+def test_small_limit_on_file_sizes_leaves_the_disk_usable(pool, folder):
+    assert end(run(pool, folder, ALONE, "grow 64", "check", first="ulimit -f 60000")) == ""
+
+
+def test_late_region_serves_the_next_request(own_pool, folder):
+    own_pool.lend("a", 512)
+    job = run(own_pool, folder, "--local 24MiB", "grow 1")
+    with outage(own_pool):
+        do(job, "grow 24")
+    [late] = wait_until(own_pool.cluster.regions, deadline_s=WHOLE_S)
+    wait_until(lambda: own_pool.cluster.regions()[0].info.attachments, deadline_s=WHOLE_S)
+    do(job, "grow 128", "check")
+    assert late.name in [region.name for region in own_pool.cluster.regions()]
+    end(job)
+
+
 def test_job_starts_while_its_coordinator_is_down(own_pool, folder):
     own_pool.crew._children[0].kill()
     job = run(own_pool, folder, "--local 24MiB", "grow 64", "check")

@@ -65,7 +65,18 @@ def weft_run() -> Iterator[list[str]]:
         start_node(crew, "lender", url, _LENT_BYTES)
         kept = {name: os.environ[name] for name in os.environ.keys() - OWN_SETTINGS if name.startswith("WEFT_")}
         settings = kept | shared | {COORDINATOR: url, "WEFT_DATA_DIR": HOME}
-        yield ["env", *map("=".join, settings.items()), sys.executable, "-m", "weft.cli", "run", "-v", "--"]
+        yield [
+            "env",
+            *map("=".join, settings.items()),
+            sys.executable,
+            "-m",
+            "weft.cli",
+            "run",
+            "-v",
+            "--disk",
+            "off",
+            "--",
+        ]
 
 
 def run_swapped(job: Job, native: Outcome, timeout_s: float) -> Outcome:

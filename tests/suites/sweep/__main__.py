@@ -36,7 +36,20 @@ TABLE = tomllib.loads((HERE / "programs.toml").read_text())
 PAGED_COUNT_MIN = 200
 LIMIT_S = 900 if os.environ.get("WEFT_RUN_GATE") == "stress" else 120
 REQUEST_COUNT = 30
-UNDER = [sys.executable, "-m", "weft.cli", "run", "--library", "--local", "16MiB", "--remote", "400MiB", "--"]
+UNDER = [
+    sys.executable,
+    "-m",
+    "weft.cli",
+    "run",
+    "--library",
+    "--local",
+    "16MiB",
+    "--remote",
+    "400MiB",
+    "--disk",
+    "off",
+    "--",
+]
 REFUSAL = "`weft run` does not work here: "
 GATE_ENDED = "cannot be pinned"
 GATE_MISSED = "has failed with EFAULT"

@@ -76,7 +76,7 @@ class HeapLimits:
         ]
         if not options:
             return None
-        return f"a runtime may limit its heap to this machine or cgroup; to use the pool, set {' and '.join(options)}"
+        return f"a runtime may limit its heap to this machine or cgroup; to use more, set {' and '.join(options)}"
 
     def _inspect(self, process: int, name: str) -> None:
         arguments, variables, maps = (read_process_file(process, one) for one in ("cmdline", "environ", "maps"))

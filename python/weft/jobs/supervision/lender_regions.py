@@ -2,6 +2,7 @@
 
 import itertools
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -21,7 +22,29 @@ from weft.model.sizes import format_size
 _REGION_BYTES_MIN: Final = 8 * MIB
 _LAST_REGION_BYTES_MIN: Final = MIB
 _PROMPT_S: Final = 1.0
-"""A healthy cluster makes a region in a tenth of this."""
+"""How long a job waits for a region on lenders, if it has a disk."""
+_SLOW_S_MAX: Final = 5.0
+"""A cluster that has made one within this time is only slow, and is given twice as long from then on."""
+_KEPT_S: Final = 300.0
+"""The lease of a region is not renewed before the pager has it."""
+
+
+class _Attempt:
+    """Makes a region in its own thread. That of an executor would delay the exit of `weft run`."""
+
+    def __init__(self, make: Callable[[], RemoteRegion]) -> None:
+        self.region = Future[RemoteRegion]()
+        self.began_s, self.took_s = time.monotonic(), 0.0
+        threading.Thread(target=self._run, args=[make], name="weft run region", daemon=True).start()
+
+    def _run(self, make: Callable[[], RemoteRegion]) -> None:
+        try:
+            region = make()
+        except Exception as failure:
+            self.region.set_exception(failure)
+            return
+        self.took_s = time.monotonic() - self.began_s
+        self.region.set_result(region)
 
 
 class LenderRegions:
@@ -42,32 +65,56 @@ class LenderRegions:
         self._cluster, self._name, self._sizes, self._send, self._job = cluster, name, sizes, send, job
         self._retries = RegionRetries(outage)
         self._serials = itertools.count(1)
-        self._late: Future[RemoteRegion] | None = None
+        self._prompt_s = _PROMPT_S
+        self._late: _Attempt | None = None
 
     def make_promptly(self, size_bytes: int, held_bytes: int) -> RemoteRegion:
-        """Make one attempt, and give it up if it takes long. No other follows until that one has ended."""
-        _, make = self._plan(size_bytes, held_bytes)
-        if self._late is None or self._late.done():
-            attempt = _start(make)
-            if wait([attempt], _PROMPT_S).done:
-                return attempt.result()
-            attempt.add_done_callback(_discard)
+        """Make one attempt. If that takes long, its region is kept for the next call, and no other is begun."""
+        cluster, size_bytes = self._plan(size_bytes, held_bytes)
+        if (region := self._take_late(size_bytes)) is not None:
+            return region
+        if self._late is None:
+            attempt = _Attempt(partial(self._make_largest, cluster, size_bytes))
+            if wait([attempt.region], self._prompt_s).done:
+                return attempt.region.result()
             self._late = attempt
-        raise TimedOut("the coordinator or a lender did not answer; `weft status` shows which machines are down")
+        raise TimedOut("the coordinator or a lender was slow to answer; `weft status` shows whether a machine is down")
 
     def make_patiently(self, size_bytes: int, held_bytes: int, hold: Callable[[], bool]) -> RemoteRegion:
         """Wait out an outage, as `RegionRetries` does."""
-        cluster, make = self._plan(size_bytes, held_bytes)
-        return self._retries.make(cluster, make, hold)
+        cluster, size_bytes = self._plan(size_bytes, held_bytes)
+        make = partial(self._make_largest, cluster, size_bytes)
+        return self._take_late(size_bytes) or self._retries.make(cluster, make, hold)
 
-    def _plan(self, size_bytes: int, held_bytes: int) -> tuple[Cluster, Callable[[], RemoteRegion]]:
+    def close(self) -> None:
+        """Free a region that came late."""
+        if self._late is not None:
+            self._late.region.add_done_callback(_discard)
+
+    def _plan(self, size_bytes: int, held_bytes: int) -> tuple[Cluster, int]:
         if self._cluster is None:
-            raise CapacityExceeded("the job has no lenders; `weft up` starts a cluster")
+            raise CapacityExceeded(
+                "the job has no lenders; raise --local, or start a cluster with `weft up` and leave out `--remote 0`"
+            )
+        if not self._sizes.is_remote_limited:
+            return self._cluster, size_bytes
         limit_bytes = self._sizes.remote_bytes
-        left_bytes = limit_bytes - held_bytes if self._sizes.is_remote_limited else size_bytes + _REGION_BYTES_MIN
-        if left_bytes < _REGION_BYTES_MIN:
+        if limit_bytes - held_bytes < _REGION_BYTES_MIN:
             raise CapacityExceeded(f"the program has reached its {format_size(limit_bytes)} limit (--remote)")
-        return self._cluster, partial(self._make_largest, self._cluster, min(size_bytes, left_bytes))
+        return self._cluster, min(size_bytes, limit_bytes - held_bytes)
+
+    def _take_late(self, bytes_max: int) -> RemoteRegion | None:
+        if (late := self._late) is None or not late.region.done():
+            return None
+        self._late = None
+        if late.region.exception() is not None:
+            return None
+        if late.took_s < _SLOW_S_MAX:
+            self._prompt_s = 2 * late.took_s
+        if time.monotonic() - late.began_s < _KEPT_S and late.region.result().size_bytes <= bytes_max:
+            return late.region.result()
+        threading.Thread(target=_discard, args=[late.region], name="weft run region", daemon=True).start()
+        return None
 
     def _make_largest(self, cluster: Cluster, size_bytes: int) -> RemoteRegion:
         name, replicas, wanted_bytes = f"{self._name}/{next(self._serials)}", self._sizes.replicas, size_bytes
@@ -78,20 +125,6 @@ class LenderRegions:
             wanted_bytes = min(wanted_bytes, cluster.capacity().free_bytes // replicas) // 2
         lack = "the other machines are full" if replicas == 1 else f"fewer than {replicas} lenders have free memory"
         raise CapacityExceeded(f"{lack}; `weft up` on another machine lends more")
-
-
-def _start(make: Callable[[], RemoteRegion]) -> Future[RemoteRegion]:
-    """An executor's thread would delay the exit of `weft run`."""
-    attempt = Future[RemoteRegion]()
-
-    def run() -> None:
-        try:
-            attempt.set_result(make())
-        except Exception as failure:
-            attempt.set_exception(failure)
-
-    threading.Thread(target=run, name="weft run region", daemon=True).start()
-    return attempt
 
 
 def _discard(attempt: Future[RemoteRegion]) -> None:

@@ -119,8 +119,10 @@ class Supervisor:
             return
         self._oom_watch.conclude(status)
         has_failed = status not in (0, 128 + signal.SIGINT, 128 + signal.SIGTERM) and not self.has_lost_page
-        advice = self._heap_limits.describe(self._sizes.local_bytes + self._sizes.remote_bytes)
-        if advice is not None and self._sizes.remote_bytes and (has_failed or self._is_verbose):
+        # A heap of the disk's size would thrash.
+        outside_bytes = self._sizes.remote_bytes or min(self._sizes.disk_bytes, self._sizes.local_bytes)
+        advice = self._heap_limits.describe(self._sizes.local_bytes + outside_bytes)
+        if advice is not None and outside_bytes and (has_failed or self._is_verbose):
             warn(advice)
 
     def __enter__(self) -> Self:

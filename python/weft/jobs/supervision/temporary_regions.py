@@ -43,6 +43,7 @@ class TemporaryRegions:
         finally:
             for number in list(self._regions):
                 self._free(number)
+            self._lenders.close()
 
     def stop(self) -> None:
         """Have `serve` return."""
@@ -86,7 +87,7 @@ class TemporaryRegions:
     def _add(self, size_bytes: int) -> None:
         """A job waits for unreachable lenders only if no disk has space."""
         held_bytes = sum(region.size_bytes for region in self._regions.values())
-        if self._disk.find_space() is not None:
+        if self._disk.has_folder:
             try:
                 return self._add_remote(self._lenders.make_promptly(size_bytes, held_bytes))
             except (WeftError, OSError) as refusal:

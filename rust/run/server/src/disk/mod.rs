@@ -77,6 +77,12 @@ impl DiskFile {
             self.region.disks.writes.run(move || _ = file.punch_holes());
         }
     }
+
+    /// Frees its space in another thread. Closing the last descriptor would do that in the event loop.
+    pub fn close(self) {
+        let file = Arc::clone(&self.region.file);
+        self.region.disks.writes.run(move || file.clear());
+    }
 }
 
 struct DiskRegion {

@@ -135,6 +135,11 @@ impl PageFile {
         Ok(buffer)
     }
 
+    pub fn clear(&self) {
+        // After a failure, closing it frees the space.
+        let _ = self.file.set_len(0);
+    }
+
     pub fn error(&self, detail: &str) -> FetchError {
         FetchError { node: self.folder.to_string(), code: DISK_FAILED, detail: detail.to_owned(), temporary: false }
     }

@@ -14,6 +14,7 @@ use weft_sys::outage;
 use weft_transport::{Compression, ConnectOptions, Identity, RegionSink, RegionSource, RegionSpec, Tls, read_layout};
 
 use super::Storage;
+use crate::disk::DiskFile;
 use crate::supervisor::{Heard, RegionInfo, Said, Supervisor, TemporaryRegionInfo};
 
 pub struct Lease {
@@ -48,7 +49,7 @@ impl Storage {
     pub fn shrink(&mut self, supervisor: &mut Supervisor) {
         while let Some(number) = self.regions.remove_surplus() {
             self.leases.remove(&number);
-            self.files.remove(&number);
+            self.files.remove(&number).into_iter().for_each(DiskFile::close);
             supervisor.say(&Said::ReleaseRegion { number });
         }
         let sectors = &self.regions.sectors;
@@ -65,14 +66,19 @@ impl Storage {
                 let lease = Lease::open(*info, self.policy.is_link_fast())?;
                 let number = self.regions.add(size_bytes, lease.region(self.settings.shards));
                 self.leases.insert(number, lease);
+                self.lender_failure = None;
             }
             Heard::DiskRegion { size_bytes, descriptor, folder } => {
                 // SAFETY: the sender is this process, which has opened the descriptor and never uses it again.
                 let file = unsafe { OwnedFd::from_raw_fd(descriptor) };
                 let file = self.disks.open(file, size_bytes, &folder)?;
                 self.files.insert(self.regions.add(size_bytes, file.region(self.settings.shards)), file);
+                (self.has_disk, self.lender_failure) = (true, None);
             }
-            Heard::NoRegion { reason } => self.regions.refuse(reason),
+            Heard::NoRegion { reason } => {
+                self.regions.refuse(reason);
+                self.has_disk = false;
+            }
             Heard::Outage {} => outage::note(),
             Heard::Grant { number, grant } => {
                 if let Some(region) = self.leases.get_mut(&number) {

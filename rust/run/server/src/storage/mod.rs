@@ -33,8 +33,10 @@ pub struct Storage {
     /// Those on disks.
     files: BTreeMap<usize, DiskFile>,
     disks: Disks,
+    /// Whether a disk is expected to take more pages.
+    has_disk: bool,
     writeback: Writeback,
-    /// The last error for which a region on lenders was given up.
+    /// The last error for which a region on lenders was given up, until another region is added.
     lender_failure: Option<String>,
     /// Those of disks, until Python is told.
     disk_failures: Vec<FetchError>,
@@ -52,7 +54,8 @@ impl Storage {
             leases: BTreeMap::new(),
             files: BTreeMap::new(),
             disks: Disks::new(options.limits().fault_max()),
-            writeback: Writeback::new(settings, options, waker)?,
+            writeback: Writeback::new(settings.shards, options, waker)?,
+            has_disk: settings.has_disk,
             lender_failure: None,
             disk_failures: Vec::new(),
             suspended_since: None,
@@ -167,7 +170,7 @@ impl Storage {
         while self.tier.used_pages() > tier_max && !self.is_full() && !self.writeback.is_congested() {
             self.spill_oldest(&mut job.slots);
         }
-        self.writeback.send(&mut self.regions);
+        self.writeback.send(&mut self.regions, self.has_disk);
         self.tier.trim(&job.slots);
         job.budget.storage = self.tier.memory_pages() + self.writeback.excess_pages();
     }

@@ -12,7 +12,6 @@ use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::readiness::Waker;
 
 use super::writer::{Batch, Failure, Writer};
-use crate::settings::Settings;
 
 const BUFFER_PAGES: usize = 64;
 /// So many buffers make one write. Eviction waits while there are enough for every writer, and as many more.
@@ -39,10 +38,10 @@ pub struct Writeback {
 }
 
 impl Writeback {
-    pub fn new(settings: &Settings, options: &IoOptions, waker: &Arc<Waker>) -> io::Result<Self> {
+    pub fn new(shards: usize, options: &IoOptions, waker: &Arc<Waker>) -> io::Result<Self> {
         let (buffers, spare) = Default::default();
-        let start = |_| Ok((Writer::start(options, settings.has_disk, Arc::clone(waker))?, Vec::new()));
-        let writers = (0..settings.shards).map(start).collect::<io::Result<_>>()?;
+        let start = |_| Ok((Writer::start(options, Arc::clone(waker))?, Vec::new()));
+        let writers = (0..shards).map(start).collect::<io::Result<_>>()?;
         Ok(Self { buffers, open: 0, spare, writers, last_shard: 0 })
     }
 
@@ -108,20 +107,20 @@ impl Writeback {
     }
 
     /// Gives full buffers to the idle writers.
-    pub fn send(&mut self, regions: &mut Regions) {
+    pub fn send(&mut self, regions: &mut Regions, has_disk: bool) {
         for _ in 0..self.writers.len() {
             if self.buffers.len() - self.writing_count() <= WRITE_BUFFERS / 2 {
                 return;
             }
             self.last_shard = (self.last_shard + 1) % self.writers.len();
             if self.writers[self.last_shard].1.is_empty() {
-                self.start_write(self.last_shard, regions);
+                self.start_write(self.last_shard, regions, has_disk);
             }
         }
     }
 
-    fn start_write(&mut self, shard: usize, regions: &mut Regions) {
-        let (mut batch, (writer, writing)) = (Batch::default(), &mut self.writers[shard]);
+    fn start_write(&mut self, shard: usize, regions: &mut Regions, has_disk: bool) {
+        let (mut batch, (writer, writing)) = (Batch { has_disk, ..Batch::default() }, &mut self.writers[shard]);
         let waiting = self.buffers.iter_mut().filter(|(number, it)| **number != self.open && it.sectors.is_empty());
         for (&number, buffer) in waiting.take(WRITE_BUFFERS) {
             Arc::get_mut(&mut buffer.bytes).expect("it is not being written").pad();

@@ -22,8 +22,8 @@ type Outcome = Result<Duration, Failure>;
 pub struct Failure {
     pub region: usize,
     pub error: Option<FetchError>,
-    /// Whether a lender was unreachable during the last attempt.
-    pub is_outage: bool,
+    /// Whether a lender was silent during the last attempt, or refused the connection.
+    pub is_unreachable: bool,
 }
 
 #[derive(Default)]
@@ -31,6 +31,8 @@ pub struct Batch {
     pub write: Write,
     /// The memory that it reads.
     pub buffers: Vec<Arc<SectorBuffer>>,
+    /// Whether a disk can take it, so that it need not wait for a lender that is unreachable.
+    pub has_disk: bool,
 }
 
 /// Takes one batch at a time. The thread exits after this is dropped.
@@ -40,11 +42,10 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// If the job `has_disk`, no write waits out an outage.
-    pub fn start(options: &IoOptions, has_disk: bool, waker: Arc<Waker>) -> io::Result<Self> {
+    pub fn start(options: &IoOptions, waker: Arc<Waker>) -> io::Result<Self> {
         let ((batches, queue), (done, outcomes), options) = (sync_channel(1), sync_channel(1), *options);
         let run = move || {
-            while queue.recv().is_ok_and(|batch| done.send(perform(batch, &options, has_disk, &queue)).is_ok()) {
+            while queue.recv().is_ok_and(|batch| done.send(perform(batch, &options, &queue)).is_ok()) {
                 waker.wake();
             }
         };
@@ -61,7 +62,7 @@ impl Writer {
     }
 }
 
-fn perform(mut batch: Batch, options: &IoOptions, has_disk: bool, queue: &Receiver<Batch>) -> Outcome {
+fn perform(mut batch: Batch, options: &IoOptions, queue: &Receiver<Batch>) -> Outcome {
     let began = clock::now();
     let pause =
         || matches!(clock::asleep(RETRY_PAUSE, || queue.recv_timeout(RETRY_PAUSE)), Err(RecvTimeoutError::Timeout));
@@ -74,12 +75,14 @@ fn perform(mut batch: Batch, options: &IoOptions, has_disk: bool, queue: &Receiv
         };
         failing.take_if(|(earlier, _)| *earlier != region);
         let (_, since) = *failing.get_or_insert((region, attempted));
-        let error = errors.into_iter().next();
         let is_outage = outage::age().is_some_and(|age| age <= clock::since(attempted));
-        let is_final = (has_disk && is_outage) || error.as_ref().is_some_and(|error| error.code == DISK_FAILED);
+        let is_unreachable = is_outage || errors.iter().any(|error| error.code == "unreachable");
+        let error = errors.into_iter().next();
+        let is_final =
+            (batch.has_disk && is_unreachable) || error.as_ref().is_some_and(|error| error.code == DISK_FAILED);
         let may_retry = clock::since(since) < REFUSAL_GRACE || outage::is_waited_out(options.outage_timeout);
         if is_final || !may_retry || !pause() {
-            return Err(Failure { region, error, is_outage });
+            return Err(Failure { region, error, is_unreachable });
         }
     }
 }
