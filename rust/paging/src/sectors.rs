@@ -208,12 +208,12 @@ impl Sectors {
         let (free, capacity) = (self.free_count(), self.capacity());
         let is_surplus = |len: u64| free - len >= next_region_sectors(capacity - len) * 3 / 4;
         let (&first, &Region { number, .. }) = self.regions.iter().rev().find(|(_, region)| {
-            let is_unwanted = match region.state {
+            let is_unwanted = || match region.state {
                 State::Usable => is_surplus(region.references.len() as u64),
                 State::Suspended => false,
                 State::Retired => true,
             };
-            region.used == 0 && region.number != 0 && is_unwanted
+            region.used == 0 && region.number != 0 && is_unwanted()
         })?;
         self.retire(number);
         self.regions.remove(&first);
