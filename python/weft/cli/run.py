@@ -60,8 +60,8 @@ from weft.runtime.open_files_limit import raise_open_files_limit
     "--wait-all",
     "waits_for_all",
     is_flag=True,
-    help="Serve the job until its last process has exited, as for a daemon. By default, processes that outlive the "
-    "program may finish their work, and idle ones are killed.",
+    help="Serve the job until its last process has exited. By default, processes that outlive the program may finish "
+    "their work, and idle ones continue without paging; with --swap, they are killed.",
 )
 @click.option("--library", "way", flag_value="library", help="Use the LD_PRELOAD library, as by default.")
 @click.option(

@@ -6,7 +6,7 @@ import signal
 import time
 from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from weft.jobs.activity import IdleTimeout, awaits_pipe_input, has_exited, is_stopped
 from weft.jobs.messages import warn
@@ -32,9 +32,21 @@ _BRIEF_IDLE_S: Final = 0.3
 _STOP_S: Final = 5.0
 """How long the handlers of a stop signal are served. A process may also ignore it, and never stop."""
 _POLL_S: Final = 0.05
+_RELEASE_POLL_S: Final = 0.01
+_SERVING_POLL_S: Final = 1.0
+_SIGNALLED: Final = 128
+"""A higher status is that of a process that a signal has killed."""
 _SAMPLE_PART: Final = 20
 """Sampling takes at most this part of a CPU."""
 _NAMED_MAX: Final = 8
+
+
+class Release(NamedTuple):
+    """How far the processes are from needing `weft run` no more."""
+
+    is_done: bool = False
+    shortage: str = ""
+    """Why their pages cannot be fetched now."""
 
 
 class Background:
@@ -62,13 +74,21 @@ class Background:
         running = [process for process in self._processes() if not is_stopped(process)]
         return not running or self._settling[1].has_run_out(running) or time.monotonic() > stopped_s + _STOP_S
 
-    def finish(self, ending: Ending, *, waits_for_all: bool) -> Ending:
-        """Once the program has exited, let the others finish their work, and kill and name those that remain."""
+    def finish(self, ending: Ending, release: Callable[[], Release] | None, *, waits_for_all: bool) -> Ending:
+        """Once the program has exited, let the others finish their work, and release those that remain.
+
+        They are killed and named if the job was told to exit, or cannot `release` them.
+        """
         self._program = None
         if waits_for_all and not ending.was_asked:
             while self._request is None and self._reap():
                 self._take_signal(None, ends_wait={signal.SIGINT, signal.SIGTERM})
             cause = ""
+        elif release is not None and not ending.was_asked:
+            self._await_idle(_IDLE_S, time.monotonic() + _WORK_S)
+            if self._release(release, may_wait=ending.status <= _SIGNALLED):
+                return ending
+            cause = "whose evicted memory did not fit"
         else:
             cause = self._await_work(_ASKED_WORK_S if ending.was_asked else _WORK_S)
         request = self._request
@@ -83,6 +103,24 @@ class Background:
         if request is None:
             return ending if has_killed_all or ending.status != 0 else Ending(1)
         return Ending(128 + request, is_interrupt=request == signal.SIGINT and self._relay.was_group_interrupted)
+
+    def _release(self, release: Callable[[], Release], *, may_wait: bool) -> bool:
+        """Serve the processes until they have their pages or have exited. Returns False if that was given up.
+
+        After a crash, such as an OOM kill, no one `may_wait` for workers that will never get work again.
+        """
+        notice_s, pause_s = time.monotonic() + _NOTICE_S, _RELEASE_POLL_S
+        while self._request is None:
+            if not self._reap() or (state := release()).is_done:
+                return True
+            if state.shortage and not may_wait:
+                return False
+            if notice_s < math.inf and (state.shortage or time.monotonic() > notice_s):
+                cause = state.shortage or "not all have fetched their pages, and a stopped one cannot"
+                warn(f"the program has exited; still serving {_describe(_names(self._processes()))}: {cause}")
+                notice_s, pause_s = math.inf, _SERVING_POLL_S
+            self._take_signal(pause_s)
+        return False
 
     def _await_work(self, limit_s: float) -> str:
         """Wait while processes work, and return the state of those that remain."""

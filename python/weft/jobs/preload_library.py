@@ -61,6 +61,7 @@ def run_by_library(
             lambda: os.environ.update(environment),
             supervisor.start,
             on_stop=supervisor.note_stop_signal,
+            release=supervisor.release,
             waits_for_all=waits_for_all,
         )
         supervisor.explain(ending.status)

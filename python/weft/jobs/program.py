@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from weft.jobs.background import Background
+from weft.jobs.background import Background, Release
 from weft.jobs.process_tree import children
 from weft.jobs.unservable_programs import SHELL, is_shell_script
 from weft.runtime.child_process import end_with_parent
@@ -33,9 +33,10 @@ def run(
     *,
     place: Callable[[int], None] = lambda _: None,
     on_stop: Callable[[], None] = lambda: None,
+    release: Callable[[], Release] | None = None,
     waits_for_all: bool = False,
 ) -> Ending:
-    """Run the program, and then end the processes that outlive it, because their memory ends with this process.
+    """Run the program, and then `release` the processes that outlive it. Without that, they are killed.
 
     `started` is called here once there is a new process. That then calls `prepare`, and becomes the program.
     If `prepare` changes the cgroup, `place` must move the process with a given id there too.
@@ -46,10 +47,10 @@ def run(
     signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED)
     # Processes whose parent has ended become children of this one, so that none is missed at the end.
     ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    parent, (held, release) = os.getpid(), os.pipe()
+    parent, (held, go) = os.getpid(), os.pipe()
     child = os.fork()
     if child == 0:
-        os.close(release)
+        os.close(go)
         _become(command, prepare, parent, held)
     os.close(held)
     try:
@@ -57,13 +58,13 @@ def run(
     except OSError:
         # A shell among the helpers would complain that its directory is deleted.
         os.chdir("/")
-    with open(release, "wb", buffering=0) as releasing, contextlib.closing(SignalRelay(child, place)) as relay:  # noqa: PTH123
+    with open(go, "wb", buffering=0) as releasing, contextlib.closing(SignalRelay(child, place)) as relay:  # noqa: PTH123
         started()
         background = Background(child, frozenset(children(parent)) - relay.own_processes - {child}, relay, on_stop)
         with contextlib.suppress(BrokenPipeError):
             releasing.write(b"\n")
         ending = await_ending(child, relay, on_signal=background.handle_signal, may_stop=background.has_settled)
-        return background.finish(ending, waits_for_all=waits_for_all)
+        return background.finish(ending, release, waits_for_all=waits_for_all)
 
 
 def _become(command: Sequence[str], prepare: Callable[[], None], parent: int, held: int) -> NoReturn:

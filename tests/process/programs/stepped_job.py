@@ -54,4 +54,4 @@ for line in sys.stdin:
             blocks.clear()
         case _:
             break
-    print("done", flush=True)
+    os.write(1, b"done\n")

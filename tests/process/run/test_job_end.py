@@ -1,26 +1,31 @@
-"""Processes that outlive the program may finish their work. Idle ones are killed and named."""
+"""Processes that outlive the program may finish their work. Idle ones get their pages back, and continue."""
 
 import gzip
 import os
 import re
+import select
 import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
 from harness.waiting import DEADLINE_S, wait_until
+from tests.process.conftest import PROGRAMS
+from tests.process.run.test_gate import WITHOUT_PRIVILEGES
 from tests.process.run.test_local_limit import pytestmark as of_library
+from weft.jobs.activity import has_exited
 
 pytestmark = of_library
 
 Start = Callable[..., "subprocess.Popen[str]"]
 SHORTENED = "import weft.jobs.background as it; it._{}; from weft.cli.__main__ import main; main()"
 SPIN = "while :; do :; done"
+DETACHED = "</dev/null >/dev/null 2>&1 &"
 
 
 @pytest.fixture
@@ -53,6 +58,23 @@ def await_exit_of_program(job: "subprocess.Popen[str]") -> None:
     wait_until(lambda: not program.exists())
 
 
+@contextmanager
+def daemon_in(folder):
+    """A script that starts `stepped_job.py` and exits after a line in `exit`, and a function that gives the daemon steps."""
+    for name in ("steps", "answers", "exit"):
+        os.mkfifo(folder / name)
+    daemon = f"{sys.executable} -W ignore {PROGRAMS}/stepped_job.py <steps >answers 2>&1 &"
+    with (folder / "steps").open("r+b", buffering=0) as steps, (folder / "answers").open("r+b", buffering=0) as answers:
+
+        def do(*lines):
+            for line in lines:
+                steps.write(f"{line}\n".encode())
+                assert select.select([answers], [], [], 4 * DEADLINE_S)[0], line
+                assert answers.read(4096) == b"done\n"
+
+        yield f"{daemon} echo $! >pid; read <exit", do
+
+
 def test_output_through_process_substitution_is_complete(start: Start, tmp_path: Path) -> None:
     assert finish(start("seq 300000 | tee >(gzip >copy.gz) >(sort -r >sorted) >/dev/null; exit 3")) == (3, "")
     assert gzip.decompress((tmp_path / "copy.gz").read_bytes()).count(b"\n") == 300_000
@@ -72,17 +94,68 @@ def test_work_outlasts_the_wait_for_idle_processes(start: Start, tmp_path: Path,
     assert (tmp_path / "result").exists()
 
 
-def test_idle_processes_are_killed_and_named_in_one_message(start: Start, tmp_path: Path) -> None:
-    idle = "sleep 1000 & yes | tail -f /dev/null & { while :; do :; done; } & kill -STOP $!"
-    server = f"{sys.executable} -c 'import time\nwhile True: time.sleep(0.2)' &"
-    status, messages = finish(start(f"exec > >(sort >sorted); echo b; echo a; {idle}; {server} exit 4"))
-    assert status == 4
-    (message,) = messages.splitlines()
-    assert re.fullmatch(r"weft: killed .*, idle after the program had exited; .*--wait-all.*", message)
-    named = dict(re.findall(r"(\w+)\S* \(pid (\d+)\)", message))
-    assert {"sleep", "yes", "tail", "bash"} < set(named)
-    assert not any(Path("/proc", process).exists() for process in named.values())
-    assert (tmp_path / "sorted").read_text() == "a\nb\n", "it finishes once the idle writers of its pipe are gone"
+def test_sleeping_step_finishes_after_the_job(start: Start, tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "go")
+    assert finish(start(f"(read <go; echo done >result) {DETACHED} exit 4", shortened="IDLE_S = 0")) == (4, "")
+    (tmp_path / "go").write_text("\n")
+    wait_until(lambda: (tmp_path / "result").exists() and (tmp_path / "result").read_text() == "done\n")
+
+
+@pytest.mark.parametrize("hidden", ["", "after-6.1", WITHOUT_PRIVILEGES, f"after-6.1,{WITHOUT_PRIVILEGES}"])
+@pytest.mark.parametrize("local", ["24MiB", "1GiB"])
+def test_released_process_has_its_pages_and_can_grow_and_fork(start, tmp_path, monkeypatch, hidden, local):
+    monkeypatch.setenv("WEFT_HIDE_KERNEL_FEATURES", hidden)
+    with daemon_in(tmp_path) as (script, do):
+        job = start(script, "--local", local, shortened="IDLE_S = 0")
+        do("grow 48", "fork")
+        (tmp_path / "exit").write_text("\n")
+        assert finish(job) == (0, "")
+        do("check", "fork", "grow 48", "rewrite", "fork", "check")
+
+
+def test_stopped_process_is_served_until_it_continues(start, tmp_path):
+    with daemon_in(tmp_path) as (script, do):
+        job = start(script, "--local", "24MiB", shortened="IDLE_S = it._NOTICE_S = 0")
+        do("grow 48")
+        daemon = int((tmp_path / "pid").read_text())
+        os.kill(daemon, signal.SIGSTOP)
+        (tmp_path / "exit").write_text("\n")
+        assert any("still serving python" in line for line in job.stderr)
+        os.kill(daemon, signal.SIGCONT)
+        assert job.wait(DEADLINE_S) == 0
+        do("check")
+
+
+@pytest.mark.parametrize("status", [0, 137])
+def test_pages_that_do_not_fit_are_served_unless_the_program_has_crashed(start, tmp_path, status):
+    scarce = "IDLE_S = 0; import weft.jobs.supervision.supervisor as it; it.spare_bytes = lambda _: 0"
+    with daemon_in(tmp_path) as (script, do):
+        job = start(f"{script}; exit {status}", "--local", "24MiB", shortened=scarce)
+        do("grow 48", "check")
+        (tmp_path / "exit").write_text("\n")
+        if status == 0:
+            assert any(re.search(r"still serving python.* MiB is evicted", line) for line in job.stderr)
+            do("check")
+    ended, messages = finish(job)
+    assert (ended, "whose evicted memory did not fit" in messages) == (status, status != 0)
+
+
+def test_late_process_gives_nothing_to_a_stranger_on_the_jobs_socket(start, tmp_path):
+    os.mkfifo(tmp_path / "go")
+    late = f"{sys.executable} -c 'bytearray(32 << 20)' && touch result"
+    script = f"echo $WEFT_RUN >job; (read <go; {late}) {DETACHED}"
+    assert finish(start(script, shortened="IDLE_S = 0")) == (0, "")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+        listener.bind("\0" + (tmp_path / "job").read_text().split()[0])
+        listener.listen()
+        listener.settimeout(DEADLINE_S)
+        (tmp_path / "go").write_text("\n")
+        with listener.accept()[0] as connection:
+            token = connection.recv(256)[1:33]
+            # `Order::Welcome` for eviction by moving, with the only secret that the stranger has.
+            connection.send(b"\0\0" + token)
+            assert socket.recv_fds(connection, 256, 5)[:2] == (b"", [])
+    wait_until((tmp_path / "result").exists)
 
 
 def test_writer_to_a_socket_waits_for_its_reader(tmp_path: Path) -> None:
@@ -104,14 +177,12 @@ def test_hangup_that_the_program_survives_does_not_shorten_the_wait(start: Start
     assert (tmp_path / "result").exists()
 
 
-def test_polling_loop_is_idle(start: Start) -> None:
-    assert ", idle after" in finish(start("while sleep 0.2; do date >/dev/null; done &", shortened="IDLE_S = 0.5"))[1]
-
-
-def test_process_that_never_finishes_is_killed_at_the_deadline(start: Start) -> None:
-    status, messages = finish(start(f"{SPIN} &", shortened="WORK_S = 1"))
-    assert status == 0
-    assert re.match(r"weft: killed bash \(pid \d+\), still working 1 s after", messages)
+@pytest.mark.parametrize(
+    ("loop", "shortened"), [("while sleep 0.2; do date; done", "IDLE_S = 0.5"), (SPIN, "WORK_S = 1")], ids=["polls", "works"]
+)
+def test_process_that_never_finishes_continues(start: Start, tmp_path: Path, loop: str, shortened: str) -> None:
+    assert finish(start(f"{loop} {DETACHED} echo $! >pid", shortened=shortened)) == (0, "")
+    assert not has_exited(int((tmp_path / "pid").read_text()))
 
 
 @pytest.mark.parametrize(

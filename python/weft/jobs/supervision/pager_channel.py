@@ -38,8 +38,8 @@ class PagerChannel:
     def __init__(self, sizes: Sizes) -> None:
         self._sizes, self._shards = sizes, count_shards(os.environ, len(os.sched_getaffinity(0)), sizes)
         self.socket_name = f"weft-run-{os.getpid()}-{secrets.token_hex(8)}"
-        self.token = secrets.token_hex(16)
-        """Authenticates the job's processes, because every user can list the socket's name."""
+        self.secret = secrets.token_hex(32)
+        """Authenticates the job's processes and the pager, because every user can list the socket's name."""
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._listener.bind(f"\0{self.socket_name}")
         self._listener.listen(_BACKLOG)
@@ -54,7 +54,7 @@ class PagerChannel:
         sizes = self._sizes.local_bytes, self._sizes.has_lenders, self._sizes.disk_bytes > 0
         other = self._file_listener.fileno() if self.socket_path else None
         try:
-            serve_job(listener, control, self.token, *sizes, outage_timeout_s, self._shards, other)
+            serve_job(listener, control, self.secret, *sizes, outage_timeout_s, self._shards, other)
         finally:
             # Unlike closing, this also applies to duplicates that the pager's threads may still hold.
             with suppress(OSError):

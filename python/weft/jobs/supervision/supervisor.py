@@ -16,6 +16,8 @@ import msgspec
 
 from weft.api.client.type_info import prepared
 from weft.client import Cluster, JobUse
+from weft.dataplane import measure_memory
+from weft.jobs.background import Release
 from weft.jobs.diagnostics.heap_limits import HeapLimits
 from weft.jobs.diagnostics.job_peak import JobPeak
 from weft.jobs.diagnostics.oom_kills import OomWatch
@@ -26,6 +28,7 @@ from weft.jobs.outage_notice import OutageNotice
 from weft.jobs.process_tree import descendants
 from weft.jobs.sizes import Sizes
 from weft.jobs.supervision import sampler
+from weft.jobs.supervision.budget import spare_bytes
 from weft.jobs.supervision.budget_keeper import BudgetKeeper
 from weft.jobs.supervision.excess import describe_excess
 from weft.jobs.supervision.job_use import command_line, job_use
@@ -37,6 +40,7 @@ from weft.jobs.supervision.unpaged_warning import UnpagedWarning
 from weft.jobs.supervision.use import Use
 from weft.jobs.supervision.watchdog import Watchdog
 from weft.model.errors import BadArgument
+from weft.model.sizes import format_size
 
 _SHORTAGES: Final = (OSError, MemoryError, BadArgument)
 """`measure_memory` raises the last if it cannot open a file."""
@@ -78,7 +82,7 @@ class Supervisor:
         self._peak = JobPeak(lambda: self._summary.has_evicted)
         self._watchdog: Watchdog | None = None
         self._last_use, self._use_expires_s = Use(budget_bytes=sizes.local_bytes), float("inf")
-        self._was_killed = False
+        self._was_killed = self._is_leaving = self._has_left = False
         self._threads: list[threading.Thread] = []
         self._has_ended = threading.Event()
 
@@ -87,7 +91,7 @@ class Supervisor:
         """The value of WEFT_RUN, with which processes find the pager."""
         pager, sizes = self._pager, self._sizes
         outside_bytes = sizes.remote_bytes + sizes.disk_bytes
-        return f"{pager.socket_name} {pager.token} {sizes.local_bytes} {outside_bytes} {pager.socket_path}".strip()
+        return f"{pager.socket_name} {pager.secret} {sizes.local_bytes} {outside_bytes} {pager.socket_path}".strip()
 
     def start(self) -> None:
         """Begin to serve. The program's process exists already, so it inherits no thread's locks."""
@@ -112,6 +116,20 @@ class Supervisor:
     def note_stop_signal(self) -> None:
         """Note that the user wants the program to exit."""
         self._outage.note_signal(time.monotonic())
+
+    def release(self) -> Release:
+        """Have the job's processes fetch their pages and leave it, if those fit. Call this until they have."""
+        if self._has_left:
+            return Release(is_done=True)
+        if not self._is_leaving:
+            use = self._use()
+            free_bytes = max(0, spare_bytes(measure_memory()))
+            if use.absent_bytes > free_bytes:
+                absent, free = format_size(use.absent_bytes), format_size(free_bytes)
+                return Release(shortage=f"{absent} is evicted, and this machine or cgroup has {free} free")
+            self._is_leaving = True
+            self._pager.send("leave", {})
+        return Release()
 
     def explain(self, status: int) -> None:
         """Print what may have made the job exit with this status."""
@@ -198,6 +216,8 @@ class Supervisor:
             case "disk_failed":
                 if self._disk.note_failure(message["folder"], message["detail"]):
                     warn(f"the job writes no more pages to the disk of {message['folder']}: {message['detail']}")
+            case "left":
+                self._has_left = True
             case "process_ended":
                 self._use_expires_s = time.monotonic() + _SILENT_S
                 self._summary.note_exit(message["name"], message["evicted_pages"])

@@ -28,6 +28,8 @@ class Use(Struct, frozen=True, kw_only=True):
     """Content that is only on lenders or disks."""
     disk_bytes: int = 0
     """The space that is in use on disks."""
+    absent_bytes: int = 0
+    """What fetching all pages would add."""
     peak_bytes: int = 0
     stalled_us: int = 0
     faults: int = 0

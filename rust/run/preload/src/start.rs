@@ -5,7 +5,7 @@
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use weft_run_protocol::ControlArea;
+use weft_run_protocol::{ControlArea, tokens_of};
 use weft_sys::loaded_objects;
 use weft_sys::memory::PAGE_BYTES;
 
@@ -71,10 +71,11 @@ fn start() {
     });
 }
 
-/// The setting has the name of the pager's socket, the token, `--local` and `--remote` in bytes, and the path of its other socket.
+/// The setting has the name of the pager's socket, the job's secret, the bytes that it may have in local memory and
+/// outside, and the path of its other socket.
 fn read_job(setting: &str) -> Option<Job> {
     let mut words = setting.split(' ');
-    let (socket, token) = (words.next()?.to_owned(), words.next()?.as_bytes());
+    let (socket, [token, proof]) = (words.next()?.to_owned(), tokens_of(words.next()?)?);
     let (local_bytes, outside_bytes) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
     let owner = own_mappings::map(PAGE_BYTES + ControlArea::BYTES)?;
     let control_area = ControlArea(owner as u64 + PAGE_BYTES as u64);
@@ -87,7 +88,8 @@ fn read_job(setting: &str) -> Option<Job> {
     Some(Job {
         socket,
         socket_path: words.next().map(str::to_owned),
-        token: token.try_into().ok()?,
+        token,
+        proof,
         local_bytes,
         outside_bytes,
         control_area,

@@ -7,6 +7,13 @@ use serde::{Deserialize, Serialize};
 /// Proves that a process belongs to the job. It is in the job's environment, which other users cannot read.
 pub type Token = [u8; 32];
 
+/// Splits a job's secret into the token of its processes, and the one with which the pager proves itself. A process may outlive the
+/// pager, and anyone can then listen on its socket.
+pub fn tokens_of(secret: &str) -> Option<[Token; 2]> {
+    let (tokens, []) = secret.as_bytes().as_chunks() else { return None };
+    tokens.try_into().ok()
+}
+
 /// How eviction threads remove pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Method {
@@ -35,6 +42,8 @@ pub enum Report {
     Prepared,
     /// What became of each block of the batch.
     Removed(Vec<Outcome>),
+    /// It has all of its pages, and no longer dies with the pager. It waits for the connection to close.
+    Left,
 }
 
 /// What became of a block's pages, as bits.
@@ -51,8 +60,8 @@ pub struct Outcome {
 /// From the pager to an eviction thread.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Order {
-    /// The token is right.
-    Welcome { method: Method },
+    /// The token is right. `proof` is the pager's.
+    Welcome { method: Method, proof: Token },
     /// Comes with `/dev/userfaultfd`, if the pager can open that.
     Device,
     /// Comes with the mailbox, the userfaultfd and standard error; then with `pagemap` and `mem`, if the pager can open them.
@@ -77,6 +86,8 @@ pub enum Order {
     Poison { address: u64 },
     /// End the eviction thread.
     Exit,
+    /// The job ends: request [`Request::Release`], and end paging. The answer is [`Report::Left`] or [`Report::Busy`].
+    Leave,
 }
 
 /// The response to a request that needs the eviction thread, if that is busy. The request may be repeated.

@@ -34,7 +34,7 @@ fn fuzz_reports() {
 #[test]
 fn fuzz_orders() {
     fuzz_messages(&[
-        Order::Welcome { method: Method::Copy { protects: true } },
+        Order::Welcome { method: Method::Copy { protects: true }, proof: [9; 32] },
         Order::Joined { space: 1, is_paging: true },
         Order::Refused { error: 12 },
         Order::Lock { evictors: 2 },

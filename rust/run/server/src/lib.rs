@@ -23,3 +23,4 @@ mod watched;
 pub use disk::prepare_page_file;
 pub use pager::serve;
 pub use settings::Settings;
+pub use weft_run_protocol::tokens_of;

@@ -9,6 +9,8 @@ use weft_run_protocol::Token;
 pub struct Settings {
     /// What processes must present.
     pub token: Token,
+    /// What they are answered with.
+    pub proof: Token,
     /// `--local`, which is the first budget.
     pub local_bytes: u64,
     /// Whether the job may get regions on lenders.

@@ -81,6 +81,8 @@ pub enum Said {
         is_failing: bool,
         refusing: Vec<String>,
     },
+    /// After [`Heard::Leave`], no process depends on the pager any more.
+    Left {},
     /// A write to the disk of this folder has failed.
     DiskFailed {
         folder: String,
@@ -126,6 +128,8 @@ pub struct Use {
     pub away_bytes: u64,
     /// The space that is in use on disks.
     pub disk_bytes: u64,
+    /// What fetching all pages would add. Relatives each get their own copy of a page that they share.
+    pub absent_bytes: u64,
     /// The budget that would keep everything resident: now, and at most so far.
     pub whole_bytes: u64,
     pub peak_bytes: u64,
@@ -166,6 +170,8 @@ pub enum Heard {
     Local {
         size_bytes: u64,
     },
+    /// Fetch all pages, and stop serving the processes.
+    Leave {},
     /// The region that was asked for is late, because the cluster is unreachable. Repeated while that lasts.
     Outage {},
     Region(Box<TemporaryRegionInfo>),

@@ -45,7 +45,8 @@ impl Welcome {
         })?;
         connection.send(Report::Hello { token: job().token, parent, is_known }, &[])?;
         match connection.receive()?.0 {
-            Order::Welcome { method } => Ok(Self { connection, method }),
+            Order::Welcome { method, proof } if proof == job().proof => Ok(Self { connection, method }),
+            Order::Welcome { .. } => Err(refusal(Order::Refused { error: libc::ESHUTDOWN })),
             other => Err(refusal(other)),
         }
     }
@@ -115,6 +116,14 @@ impl Link {
         Ok((self.membership, self.is_paging))
     }
 
+    /// Lets this process outlive the pager, and waits until that has closed its userfaultfd.
+    pub fn leave(&self) {
+        // Without `O_ASYNC`, the lifeline sends no signal.
+        let _ = rustix::fs::fcntl_setfl(&self.lifeline, rustix::fs::OFlags::empty());
+        let _ = self.connection.send(Report::Left, &[]);
+        while self.connection.receive::<Order>().is_ok() {}
+    }
+
     /// If the calling thread `is_evictor`, it gets its own table of descriptors.
     pub fn join(origin: Origin<'_>, is_evictor: bool) -> io::Result<Self> {
         let (given, known) = match origin {
@@ -173,6 +182,7 @@ fn kill_when_closed(socket: &OwnedFd) -> io::Result<()> {
 fn refusal(order: Order) -> io::Error {
     io::Error::other(match order {
         Order::Refused { error: libc::EMFILE } => "`weft run` has too many open files; raise `ulimit -Hn`".to_owned(),
+        Order::Refused { error: libc::ESHUTDOWN } => "`weft run` has exited".to_owned(),
         Order::Refused { error } => format!("`weft run` cannot serve it: {}", io::Error::from_raw_os_error(error)),
         Order::Corrupted { address } => format!(
             "the C library has touched its evicted memory at {address:#x} before that could be served. Run `weft run` as \

@@ -103,6 +103,18 @@ pub fn dismiss_for_exit() {
     });
 }
 
+/// Returns `false` if the program is changing its mappings, or is about to dismiss this thread.
+fn try_leave(link: &Link) -> bool {
+    let Some(guard) = STATE.barrier.try_close(LOCK_TIMEOUT) else { return false };
+    let mut process = STATE.process(&guard);
+    if process.evictor.is_none() {
+        return false;
+    }
+    process.leave_job();
+    link.leave();
+    true
+}
+
 fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Result<()> {
     // The purger may wait for the guard, so it is dropped later.
     let (mut purger, mut guard) = (None, None);
@@ -132,6 +144,8 @@ fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Resul
                 link.uffd.wake(address, PAGE_BYTES)?;
             }
             Order::Exit => return Ok(()),
+            Order::Leave if try_leave(link) => return Ok(()),
+            Order::Leave => link.connection.send(Report::Busy, &[])?,
             _ => return Err(io::ErrorKind::InvalidData.into()),
         }
     }

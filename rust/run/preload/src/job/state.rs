@@ -52,6 +52,8 @@ pub struct Job {
     /// The path of its socket for other network namespaces.
     pub socket_path: Option<String>,
     pub token: Token,
+    /// What the pager answers with.
+    pub proof: Token,
     pub local_bytes: u64,
     /// What lenders and the disk could take at the start.
     pub outside_bytes: u64,
@@ -268,6 +270,16 @@ impl Process {
             self.phase = Phase::Unpaged(Some(cause));
             self.report_if_large();
         }
+    }
+
+    /// Fetches all pages, because the job ends and this process continues. Its eviction thread is the caller.
+    pub fn leave_job(&mut self) {
+        call_pins::pin_all();
+        if self.is_paged() {
+            job().call(Request::Release);
+        }
+        self.advise_forks(0..u64::MAX, libc::MADV_DOFORK);
+        (self.phase, self.membership, self.evictor) = (Phase::Unpaged(None), None, None);
     }
 
     /// Prints why it is not paged, once that matters.

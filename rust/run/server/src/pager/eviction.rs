@@ -98,6 +98,7 @@ impl Pager {
         let process = self.process(id);
         match (std::mem::replace(&mut process.step, Step::Idle), report) {
             (Step::Locking, Report::Locked) => self.prepare_next(id, 0, &[]),
+            (Step::Locking, Report::Left) => self.remove(id),
             (Step::Locking, Report::Busy) => {
                 (process.overdraft, process.silent_since) = (OVERDRAFT, None);
                 if let Some(Task::EvictAll(left)) = &mut process.task {

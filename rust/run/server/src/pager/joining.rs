@@ -14,7 +14,7 @@ use weft_run_protocol::{Connection, ControlArea, Order, Report, Token};
 use weft_sys::clock;
 use weft_sys::uffd::Uffd;
 
-use super::Pager;
+use super::{Pager, leaving};
 use crate::process::{Evictor, Process, SharedMailbox, Step};
 use crate::procfs::Procfs;
 use crate::supervisor::Said;
@@ -52,6 +52,10 @@ pub struct Unborn {
 }
 
 impl Newcomer {
+    pub fn is_welcomed(&self) -> bool {
+        matches!(self.stage, Stage::Welcomed(_))
+    }
+
     pub fn unborn(&mut self) -> Option<&mut Unborn> {
         if let Stage::Welcomed(unborn) = &mut self.stage { unborn.as_mut() } else { None }
     }
@@ -127,6 +131,9 @@ impl Pager {
         if is_full && !is_known && !self.processes.is_empty() {
             return drop(connection.send(refusal(Errno::MFILE.into()), &[]));
         }
+        if self.stage != leaving::Stage::Serving && parent.is_none() && !is_known {
+            return drop(connection.send(refusal(Errno::SHUTDOWN.into()), &[]));
+        }
         if parent.is_none_or(|parent| self.processes.contains_key(&parent)) {
             let unborn = parent.map(|parent| Unborn {
                 space: self.fork(parent),
@@ -136,7 +143,7 @@ impl Pager {
                 is_outdated: false,
                 installed: BTreeMap::new(),
             });
-            let _ = connection.send(Order::Welcome { method: self.method }, &[]);
+            let _ = connection.send(Order::Welcome { method: self.method, proof: self.settings.proof }, &[]);
             self.newcomers.push(Newcomer { connection, stage: Stage::Welcomed(unborn) });
         }
     }

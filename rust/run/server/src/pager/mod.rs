@@ -6,6 +6,7 @@ mod faults;
 mod forks;
 mod installing;
 mod joining;
+mod leaving;
 mod loading;
 mod monitor;
 mod read_only;
@@ -50,6 +51,7 @@ const SHARDS_MAX: usize = ROUND_BLOCKS;
 struct Pager {
     settings: Settings,
     options: IoOptions,
+    stage: leaving::Stage,
     method: Method,
     /// How many eviction threads may evict at once.
     evictors_max: usize,
@@ -88,6 +90,8 @@ pub fn serve(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> i
         pager.wait()?;
         if pager.supervisor.connection.is_ready(&pager.reactor) {
             match pager.supervisor.hear()? {
+                Some(Heard::Local { .. }) if pager.stage != leaving::Stage::Serving => {}
+                Some(Heard::Leave {}) => pager.begin_leaving(),
                 Some(Heard::Local { size_bytes }) => pager.job.budget.limit = size_bytes / PAGE_BYTES,
                 Some(Heard::Watchdog(socket)) => pager.watchdog = Some(Watchdog::new(socket)),
                 Some(heard) => pager.storage.heed(heard)?,
@@ -116,6 +120,7 @@ impl Pager {
         }
         Ok(Self {
             settings,
+            stage: leaving::Stage::Serving,
             method: if moves { Method::Move } else { Method::Copy { protects: reclaim::protection_keeps_pins() } },
             evictors_max: cpu::allowed_count().clamp(2, 4),
             job: Job::new(settings.local_bytes / PAGE_BYTES),
@@ -142,7 +147,9 @@ impl Pager {
     fn turn(&mut self) -> io::Result<()> {
         for id in self.ids(|_| true) {
             self.poll_evictor(id);
-            self.poll_kernel(id)?;
+            if self.processes.contains_key(&id) {
+                self.poll_kernel(id)?;
+            }
         }
         if let Some(watchdog) = &mut self.watchdog {
             watchdog.hold(
@@ -162,6 +169,7 @@ impl Pager {
         self.serve_faults();
         self.advance_loads();
         self.start_evictions();
+        self.advance_leaving();
         self.schedule_retry();
         Ok(())
     }

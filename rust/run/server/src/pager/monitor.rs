@@ -155,6 +155,7 @@ impl Pager {
         let is_paging = self.job.phase() == Phase::Paging;
         self.start_paging_if_due(unpaged);
         self.note_peak();
+        let absent: u64 = self.processes.keys().map(|id| self.job.space(*id).counts().evicted).sum();
         let stranded = self.job.budget.storage + self.job.unevictable();
         self.supervisor.say(&Said::Use(Use {
             is_paging,
@@ -167,6 +168,7 @@ impl Pager {
             compressed_memory_bytes: self.storage.tier.memory_pages() * PAGE_BYTES,
             away_bytes: self.job.evicted().saturating_sub(self.storage.tier.count()) * PAGE_BYTES,
             disk_bytes: self.storage.disk_pages() * PAGE_BYTES,
+            absent_bytes: absent * PAGE_BYTES,
             whole_bytes: (self.job.resident() + self.job.evicted()) * PAGE_BYTES,
             peak_bytes: self.monitor.peak_pages * PAGE_BYTES,
             stalled_us: self.faults.stalled().as_micros() as u64,
