@@ -15,8 +15,7 @@ from tests.process.run.filling_programs import FILL, FILL_UNPAGED
 
 LIMIT_MIB = 256
 DEADLINE_S = 1200
-# The guest evicts by copying, which also takes executable pages.
-FILL_SHARED = FILL_UNPAGED.replace("MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC", "MAP_SHARED")
+FILL_SHARED = FILL_UNPAGED.replace("file.fileno(), 400 << 20, mmap.MAP_PRIVATE", "-1, 400 << 20, mmap.MAP_SHARED")
 
 
 class Cgroup:

@@ -54,6 +54,7 @@ def run_by_library(
             # The library carries these into a step that has its own environment.
             "WEFT_RUN_VARIABLES": " ".join([*needed, "WEFT_HIDE_KERNEL_FEATURES"]),
             **needed,
+            **_loader_variables(),
             **(dask_overrides(os.environ) if is_cgroup_limit(measure_memory()) else {}),
         }
         ending = program.run(
@@ -77,6 +78,14 @@ def run_by_library(
     ):
         warn("`weft run --replicas 2` stores each page on two machines, and survives the failure of one")
     return ending
+
+
+def _loader_variables() -> dict[str, str]:
+    """With an audit library, the loader lays out thread-local data before it knows this library's."""
+    if not config.text_of(os.environ, "LD_AUDIT"):
+        return {}
+    tunables = ["glibc.rtld.optional_static_tls=4096", config.text_of(os.environ, "GLIBC_TUNABLES")]
+    return {"GLIBC_TUNABLES": ":".join(filter(None, tunables))}
 
 
 def _gate_variables() -> dict[str, str]:

@@ -26,8 +26,7 @@ pub fn serve_job(
 ) -> PyResult<()> {
     let outage_timeout = Duration::try_from_secs_f64(outage_timeout_s).map_err(std::io::Error::other)?;
     let [token, proof] = tokens_of(secret).ok_or_else(|| std::io::Error::other("a job's secret has 64 characters"))?;
-    let settings =
-        Settings { token, proof, local_bytes, has_lenders, has_disk, outage_timeout, shards };
+    let settings = Settings { token, proof, local_bytes, has_lenders, has_disk, outage_timeout, shards };
     let listeners = [listener].into_iter().chain(other_listener).map(duplicate).collect::<Result<_, _>>()?;
     let control = duplicate(control)?;
     Ok(py.detach(|| weft_run_server::serve(listeners, control, settings))?)

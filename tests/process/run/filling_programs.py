@@ -11,11 +11,13 @@ assert all(one[0] == number % 256 and one.endswith(block) for number, one in enu
 """
 # It is slow enough to be sampled: it waits until the threads of `weft run` have read /proc a few more times.
 FILL_UNPAGED = """
-import mmap, os, time
+import mmap, os, tempfile, time
 reads = lambda: int(open(f"/proc/{os.getppid()}/io").read().split()[5])
-code = mmap.mmap(-1, 400 << 20, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC)
+file = tempfile.TemporaryFile()
+file.truncate(400 << 20)
+memory = mmap.mmap(file.fileno(), 400 << 20, mmap.MAP_PRIVATE)
 for step in range(400):
-    code.write(bytes(1 << 20))
+    memory.write(bytes(1 << 20))
     before = reads()
     while step == 100 and reads() < before + 200:
         time.sleep(0.05)

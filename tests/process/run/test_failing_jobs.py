@@ -121,7 +121,7 @@ def test_program_is_paged_under_a_limit_on_its_address_space(pool):
     assert any("pages were evicted" in line for line in finish(job))
 
 
-UNPAGED = r"OOM-killed.* python\S* had [\d.]+ MiB that could not be paged: .*executable.*--swap"
+UNPAGED = r"OOM-killed.* python\S* had [\d.]+ MiB that could not be paged: .*private file mapping.*--swap"
 
 
 def test_oom_kill_names_the_memory_that_was_not_paged(pool, in_200_mib):

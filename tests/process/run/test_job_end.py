@@ -60,7 +60,7 @@ def await_exit_of_program(job: "subprocess.Popen[str]") -> None:
 
 @contextmanager
 def daemon_in(folder):
-    """A script that starts `stepped_job.py` and exits after a line in `exit`, and a function that gives the daemon steps."""
+    """A script that starts `stepped_job.py` and exits after a line in `exit`, and a function to give it steps."""
     for name in ("steps", "answers", "exit"):
         os.mkfifo(folder / name)
     daemon = f"{sys.executable} -W ignore {PROGRAMS}/stepped_job.py <steps >answers 2>&1 &"
@@ -178,7 +178,9 @@ def test_hangup_that_the_program_survives_does_not_shorten_the_wait(start: Start
 
 
 @pytest.mark.parametrize(
-    ("loop", "shortened"), [("while sleep 0.2; do date; done", "IDLE_S = 0.5"), (SPIN, "WORK_S = 1")], ids=["polls", "works"]
+    ("loop", "shortened"),
+    [("while sleep 0.2; do date; done", "IDLE_S = 0.5"), (SPIN, "WORK_S = 1")],
+    ids=["polls", "works"],
 )
 def test_process_that_never_finishes_continues(start: Start, tmp_path: Path, loop: str, shortened: str) -> None:
     assert finish(start(f"{loop} {DETACHED} echo $! >pid", shortened=shortened)) == (0, "")

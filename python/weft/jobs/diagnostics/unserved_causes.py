@@ -77,6 +77,6 @@ def _describe_memory(maps: str) -> str:
     return {
         "[stack]": "that memory is its stack, which the library does not page",
         "file": "that memory is a private file mapping, which the library does not page",
-        "code": "that memory is mapped executable, which the library does not page",
+        "code": "that memory is executable, and is read-only or comes from raw system calls",
         "anonymous": f"the cause is unknown; it may be thread stacks, or {allocator} may make raw mmap system calls",
     }[max(sizes, key=sizes.__getitem__, default="anonymous")]

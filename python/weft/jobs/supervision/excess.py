@@ -13,7 +13,7 @@ _CAUSES: Final = {
     "no_remote": "{detail}. If this machine or cgroup runs out of memory, the program may be OOM-killed",
     "write_failed": "pages cannot be written to the lenders ({detail}); check `weft status`, or raise --local",
     "unevictable": (
-        "too many pages cannot be evicted, because they are locked, pinned, executable or not writable (`mprotect`), "
+        "too many pages cannot be evicted, because they are locked, pinned or not writable (`mprotect`), "
         "or their process is stopped; raise --local"
     ),
     "copy_on_write": (

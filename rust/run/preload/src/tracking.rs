@@ -2,6 +2,7 @@
 //!
 //! While the job fits, a process reserves what it maps. So paging begins before the limit can be exceeded, and nothing polls.
 
+use std::ffi::c_int;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -52,6 +53,13 @@ pub fn may_hold(len: usize) -> bool {
     let Some(job) = STATE.job.get() else { return true };
     let own_bytes = COMPRESSION_MAX.saturating_mul(job.local_bytes.saturating_add(job.outside_bytes));
     len as u64 <= own_bytes || own_mappings::may_commit(len - own_bytes as usize)
+}
+
+/// Called after memory has got this protection.
+pub fn note_protection(protection: c_int) {
+    if protection & libc::PROT_WRITE != 0 && protection & libc::PROT_EXEC != 0 {
+        STATE.has_writable_code.store(true, Ordering::Relaxed);
+    }
 }
 
 /// Called before `mprotect`.

@@ -1,6 +1,7 @@
 //! Takes pages out of this process, into the mailbox, without losing a write.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
 use weft_page_removal::{Copier, Pages, Remover as _, Source, Taken};
 use weft_paging::page_bits::{runs_of, where_possible};
@@ -12,7 +13,7 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Halt, Why};
 
 use super::joining::Link;
-use crate::job::state::job;
+use crate::job::state::{STATE, job};
 use crate::runtime::own_mappings;
 use crate::runtime::threads::{Stack, Thread};
 
@@ -107,10 +108,27 @@ impl<'a> Remover<'a> {
         if used.is_empty() { Ok(()) } else { own_mappings::span(&used).unlock_and_discard() }
     }
 
-    /// The staging memory has the same userfaultfd, so the kernel refuses the move if a raw system call has replaced
-    /// the mapping.
     fn shift(&self, position: usize, pages: Pages, pagemap: &Pagemap) -> io::Result<Taken> {
-        let (staging, mut tries) = (job().control_area.staging(self.staged + position), 0);
+        let area = job().control_area;
+        let staging = area.staging(self.staged + position)..area.staging(self.staged + position + 1);
+        let mut moved = self.move_to(staging.start, pages, pagemap)?;
+        // The kernel moves pages only between mappings with equal permissions.
+        if moved.bits != pages.bits
+            && STATE.has_writable_code.load(Ordering::Relaxed)
+            && own_mappings::set_executable(&staging, true)
+        {
+            moved.bits |= self.move_to(staging.start, pages.with(pages.bits & !moved.bits), pagemap)?.bits;
+            own_mappings::set_executable(&staging, false);
+        }
+        let shared = Pages { base: job().mailbox().block(position).base() as u64, ..moved };
+        moved.spans().zip(shared.spans()).for_each(|(from, to)| from.copy_span_to(to));
+        Ok(Taken { pages: moved.bits, reported: 0 })
+    }
+
+    /// Returns the pages that are in the staging memory now. That has the same userfaultfd, so the kernel refuses the move if a
+    /// raw system call has replaced the mapping.
+    fn move_to(&self, staging: u64, pages: Pages, pagemap: &Pagemap) -> io::Result<Pages> {
+        let mut tries = 0;
         for (index, count) in runs_of(pages.bits) {
             let (mut at, end, mut step) = (index as usize * PAGE, (index + count) as usize * PAGE, usize::MAX);
             while at < end && tries < TRIES {
@@ -128,10 +146,7 @@ impl<'a> Remover<'a> {
             }
         }
         // Linux 6.18 may move more pages than it reports.
-        let moved = Pages { base: staging, bits: pages.bits & pagemap.resident_bits(staging)? };
-        let shared = Pages { base: job().mailbox().block(position).base() as u64, ..moved };
-        moved.spans().zip(shared.spans()).for_each(|(from, to)| from.copy_span_to(to));
-        Ok(Taken { pages: moved.bits, reported: 0 })
+        Ok(Pages { base: staging, bits: pages.bits & pagemap.resident_bits(staging)? })
     }
 
     fn copy(&self, position: usize, pages: Pages, gaps: u64, pagemap: &Pagemap) -> Taken {

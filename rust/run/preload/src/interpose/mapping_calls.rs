@@ -108,6 +108,7 @@ pub unsafe fn map(
     let replaced = if is_fixed { pages_at(at, len) } else { 0..0 };
     let (mapped, was_known) = unmapping(&access, replaced, MAP_FAILED, || call(adjusted));
     if is_pageable && mapped != MAP_FAILED {
+        tracking::note_protection(protection);
         if !is_fixed || was_known || len >= FIXED_BYTES_MIN {
             let flags = Flags { may_have_content: protection & PROT_WRITE != 0, ..Flags::default() };
             access.process(|process| tracking::add(process, pages_at(mapped, len), flags));

@@ -30,6 +30,9 @@ unsafe extern "C" fn pkey_mprotect(at: *mut c_void, len: size_t, protection: c_i
         access.process(|process| tracking::make_writable(process, pages.clone()));
     }
     let result = call();
+    if result == 0 {
+        tracking::note_protection(protection);
+    }
     if protection != PROT_READ | PROT_WRITE || key != -1 {
         access.process(|process| {
             tracking::alter(process, pages.clone());

@@ -23,6 +23,7 @@ pub static STATE: State = State {
     job: OnceLock::new(),
     has_altered_heap: AtomicBool::new(false),
     may_have_raw_advice: AtomicBool::new(true),
+    has_writable_code: AtomicBool::new(false),
     process: Mutex::new(Process {
         phase: Phase::Small,
         mappings: Mappings::new(),
@@ -42,6 +43,8 @@ pub struct State {
     pub has_altered_heap: AtomicBool,
     /// Whether a raw `madvise` may have changed what a fork wipes, since the kernel was last asked. Only the gate sees those.
     pub may_have_raw_advice: AtomicBool,
+    /// Whether the program has ever had memory that is both writable and executable, so that its sandbox allows that.
+    pub has_writable_code: AtomicBool,
     process: Mutex<Process>,
 }
 

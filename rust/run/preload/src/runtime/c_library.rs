@@ -84,6 +84,29 @@ unsafe extern "C" fn __wrap_readlink(path: *const c_char, into: *mut c_char, len
     unsafe { libc::syscall(libc::SYS_readlinkat, libc::AT_FDCWD, path, into, len) as libc::ssize_t }
 }
 
+/// This library's own `clock_gettime` (`build.rs`), for the same reason. Later, that of the C library needs no system call.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
+    unsafe extern "C" {
+        fn __real_clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int;
+    }
+    let has_bypassed_wrappers = VARIABLES.get().is_some();
+    // SAFETY: the caller's promise.
+    unsafe {
+        if has_bypassed_wrappers {
+            __real_clock_gettime(clock, time)
+        } else {
+            libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int
+        }
+    }
+}
+
+/// This library's own `getpid` (`build.rs`), for the same reason.
+#[unsafe(no_mangle)]
+extern "C" fn __wrap_getpid() -> libc::pid_t {
+    rustix::process::getpid().as_raw_pid()
+}
+
 /// This library's own `pthread_key_create` (`build.rs`). It skips key 0, which programs use by mistake before they create theirs.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_pthread_key_create(key: *mut pthread_key_t, destructor: *const c_void) -> c_int {

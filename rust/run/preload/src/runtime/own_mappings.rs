@@ -172,3 +172,10 @@ pub unsafe extern "C" fn mremap(
     // SAFETY: the caller's promise.
     unsafe { syscall(libc::SYS_mremap, at, from, to, flags, new) as *mut c_void }
 }
+
+/// Makes writable memory of this library executable, or no longer.
+pub fn set_executable(range: &Range<u64>, is_executable: bool) -> bool {
+    let protection = PROT_READ | PROT_WRITE | if is_executable { libc::PROT_EXEC } else { 0 };
+    // SAFETY: it stays readable and writable.
+    unsafe { syscall(libc::SYS_mprotect, range.start, range.end - range.start, protection) == 0 }
+}
