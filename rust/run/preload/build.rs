@@ -6,7 +6,7 @@ fn main() {
         println!("cargo::rustc-cdylib-link-arg=-Wl,--wrap={name}");
     }
     // These would touch paged memory, or allocate too early; see `c_library.rs`.
-    for name in ["getenv", "__xpg_strerror_r", "readlink", "clock_gettime", "getpid"] {
+    for name in ["getenv", "__xpg_strerror_r", "readlink", "clock_gettime"] {
         println!("cargo::rustc-cdylib-link-arg=-Wl,--wrap={name}");
     }
     // jemalloc's fork handlers are called by this library's; see `heap_locks.rs`.

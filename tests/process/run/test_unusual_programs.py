@@ -1,4 +1,4 @@
-"""Programs with an executable heap, an audit library, or a library that wraps the calls with which a heap starts."""
+"""Programs with unusual heaps, an audit library, or a library that wraps the calls with which a heap starts."""
 
 import subprocess
 import sys
@@ -23,16 +23,34 @@ WRAPPER = """
 #include <stdlib.h>
 #include <sys/syscall.h>
 long syscall(long, ...);
+void *dlsym(void *, const char *);
 static void allocate(void) { void *volatile block = malloc(100); free(block); }
 __attribute__((constructor)) static void begin(void) { allocate(); }
 int clock_gettime(int clock, void *time) { allocate(); return syscall(SYS_clock_gettime, clock, time); }
-int getpid(void) { allocate(); return syscall(SYS_getpid); }
+int pthread_cond_init(void *condition, void *attributes) {
+    allocate();
+    return ((int (*)(void *, void *))dlsym((void *)-1, "pthread_cond_init"))(condition, attributes);
+}
 """
 
 
 def library(folder, source):
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", folder / "other.so"], input=source.encode(), check=True)
     return folder / "other.so"
+
+
+def test_heap_from_the_function_syscall_is_paged(pool, tmp_path):
+    source = """int main(void) {
+        long *heap = (long *)syscall(SYS_mmap, 0, 96 << 20, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+        for (long at = 0; at < 12 << 20; at++) heap[at] = random();
+        srandom(1);
+        for (long at = 0; at < 12 << 20; at++) if (heap[at] != random()) return 1;
+        return system("grep VmHWM /proc/$PPID/status") != 0;
+    }"""
+    headers = [f"-include{name}.h" for name in ("stdlib", "unistd", "sys/mman", "sys/syscall")]
+    subprocess.run(["cc", *headers, "-xc", "-", "-o", tmp_path / "raw"], input=source.encode(), check=True)
+    [peak] = finish(start(pool, "--local 24MiB", str(tmp_path / "raw")))
+    assert int(peak.split()[1]) < 64 << 10
 
 
 def test_executable_heap_is_paged(pool):

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use tikv_jemalloc_sys as jemalloc;
 use weft_sys::memory::PAGE_BYTES;
 
+use crate::runtime::threads;
 use crate::interpose::mapping_calls::pages_at;
 use crate::job::mappings::Flags;
 use crate::job::state::Access;
@@ -141,7 +142,8 @@ pub fn serve_this_thread() {
 fn choose_arena() -> bool {
     let slot = &ARENAS[NEXT.fetch_add(1, Ordering::Relaxed) % ARENAS_MAX];
     if slot.load(Ordering::Acquire) == 0 {
-        let Some(made) = make_arena() else { return false };
+        // This starts jemalloc, which calls the C library. A library that wraps such a call, and allocates, must not reenter it.
+        let Some(made) = threads::as_ours(make_arena) else { return false };
         // Two threads may make one each; the second is not used.
         let _ = slot.compare_exchange(0, made, Ordering::AcqRel, Ordering::Relaxed);
     }

@@ -84,7 +84,8 @@ unsafe extern "C" fn __wrap_readlink(path: *const c_char, into: *mut c_char, len
     unsafe { libc::syscall(libc::SYS_readlinkat, libc::AT_FDCWD, path, into, len) as libc::ssize_t }
 }
 
-/// This library's own `clock_gettime` (`build.rs`), for the same reason. Later, that of the C library needs no system call.
+/// This library's own `clock_gettime` (`build.rs`), which jemalloc calls while it holds locks. After [`begin`], that of the C
+/// library is not wrapped, and needs no system call.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     unsafe extern "C" {
@@ -99,12 +100,6 @@ unsafe extern "C" fn __wrap_clock_gettime(clock: libc::clockid_t, time: *mut lib
             libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int
         }
     }
-}
-
-/// This library's own `getpid` (`build.rs`), for the same reason.
-#[unsafe(no_mangle)]
-extern "C" fn __wrap_getpid() -> libc::pid_t {
-    rustix::process::getpid().as_raw_pid()
 }
 
 /// This library's own `pthread_key_create` (`build.rs`). It skips key 0, which programs use by mistake before they create theirs.
