@@ -231,6 +231,14 @@ def test_job_replaces_its_healthy_regions_and_fits_the_terminal():
     assert [line.split()[0] for line in lines if line.startswith("run/")] == ["run/0/2"]
 
 
+def test_wide_terminal_shows_the_disk_and_the_fetches_of_a_job():
+    job = JobOverview(name="run/0", command="sort", holder="ada:7", disk_bytes=3 << 20, fetches_per_page=2.5)
+    out = io.StringIO()
+    Console(file=out, width=120).print(draw(structs.replace(overview(1), jobs=[job]), lines=24, columns=120))
+    [row] = [line for line in out.getvalue().splitlines() if line.startswith("sort")]
+    assert row.split()[-4:] == ["3.0", "MiB", "2.5", "0%"]
+
+
 @pytest.mark.parametrize(
     ("command", "shown"),
     [

@@ -111,7 +111,8 @@ class JobUse(msgspec.Struct, frozen=True, kw_only=True):
     """The memory of all processes of one `weft run`. The names of its regions begin with `name` and a slash.
 
     `local_bytes` count against `budget_bytes`, and include the memory that holds `compressed_bytes`. `stalled` is the
-    fraction of the last seconds in which its most affected process waited for memory.
+    fraction of the last seconds in which its most affected process waited for memory. `remote_bytes` include the pages
+    on its local disk, which take `disk_bytes`.
     """
 
     name: RegionNameText
@@ -120,6 +121,8 @@ class JobUse(msgspec.Struct, frozen=True, kw_only=True):
     local_bytes: Count = 0
     compressed_bytes: Count = 0
     remote_bytes: Count = 0
+    disk_bytes: Count = 0
+    fetches_per_page: Annotated[float, Meta(ge=0, le=1e12)] = 0.0
     stalled: Annotated[float, Meta(ge=0, le=1)] = 0.0
 
 

@@ -49,6 +49,7 @@ _BAR: Final = 12
 _GAP: Final = 2
 _HOST_COLUMNS_MIN: Final = 100
 """A narrower terminal has no space for both the host and the command."""
+_PAGING_COLUMNS_MIN: Final = 120
 _TROUBLES_MAX: Final = 2
 _LENDING_PART: Final = 5
 """The part of the screen for machines that lend less than they may."""
@@ -207,7 +208,7 @@ def _without_those_of_jobs(regions: list[RegionOverview], jobs: list[JobOverview
 
 
 def _jobs(jobs: list[JobOverview], columns: int) -> Table:
-    has_host = columns >= _HOST_COLUMNS_MIN
+    has_host, is_wide = columns >= _HOST_COLUMNS_MIN, columns >= _PAGING_COLUMNS_MIN
     rows = [
         [
             Text(job.command),
@@ -216,12 +217,24 @@ def _jobs(jobs: list[JobOverview], columns: int) -> Table:
                 Text(format_size(one))
                 for one in (job.budget_bytes, job.local_bytes, job.compressed_bytes, job.remote_bytes)
             ),
+            *[Text(format_size(job.disk_bytes)), Text(f"{job.fetches_per_page:.1f}")] * is_wide,
             Text(f"{job.stalled:.0%}", style="yellow" if job.stalled >= STALLED_PART_MIN else ""),
         ]
         for job in jobs
     ]
     return _table(
-        ("~job", *["~host"] * has_host, ">budget", ">local", ">compressed", ">remote", ">stalled"), rows, columns
+        (
+            "~job",
+            *["~host"] * has_host,
+            ">budget",
+            ">local",
+            ">compressed",
+            ">remote",
+            *[">disk", ">fetches"] * is_wide,
+            ">stalled",
+        ),
+        rows,
+        columns,
     )
 
 

@@ -52,7 +52,7 @@ def run(cluster: Slurm, user: int, script: str, *options: str) -> str:
     job = cluster.submit(user, f"export WEFT_LEND_TO_DISK=off; {script}", "--nodes=4", f"--mem={MEM_MIB}M", *options)
     assert cluster.await_end(job, deadline_s=300)["ExitCode"] == "0:0", cluster.output(job)
     # A busy machine can stretch a run until this advice is printed.
-    return re.sub(r"(?m)^weft: (\S+ was stalled on memory|the job had up to).*\n", "", cluster.printed(job))
+    return re.sub(r"(?m)^weft: \S+ was stalled on memory.*\n", "", cluster.printed(job))
 
 
 def filled(mib: int) -> str:

@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import resource
 import signal
 import sys
@@ -88,10 +89,13 @@ def test_job_that_forks_needs_no_cluster(pool, folder, hidden):
     said = end(job)
     assert f"on the disk of {folder}, because the job has no lenders" in said
     assert "exceeded" not in said
+    found = re.search(r"each page ([\d.]+) times; .* about ([\d.]+) MiB, .* about ([\d.]+) MiB", said)
+    assert float(found[1]) > 1
+    assert float(found[2]) > float(found[3]) > 0
 
 
-def test_job_of_three_times_its_cgroup_finishes(pool, folder, in_200_mib):
-    assert end(run(pool, folder, "--remote 0", "grow 600", "check", first=in_200_mib)) == ""
+def test_job_of_eight_times_its_cgroup_finishes(pool, folder, in_200_mib):
+    assert end(run(pool, folder, "--remote 0", "grow 1600", "check", first=in_200_mib)) == ""
 
 
 def test_oom_kill_names_the_lack_of_space(pool, in_200_mib):

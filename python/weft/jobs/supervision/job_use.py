@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from weft.client import JOB_COMMAND_LENGTH_MAX, JobUse
+from weft.jobs.diagnostics.refetches import count_refetches
 from weft.jobs.supervision.use import Use
 
 _MODULE: Final = re.compile(r"[A-Za-z_][\w.]*")
@@ -41,5 +42,7 @@ def job_use(name: str, command: str, budget_bytes: int, use: Use, stalled: float
         local_bytes=use.here_bytes,
         compressed_bytes=use.compressed_bytes,
         remote_bytes=use.away_bytes,
+        disk_bytes=use.disk_bytes,
+        fetches_per_page=round(count_refetches(use.restored_pages, use.peak_bytes), 1),
         stalled=round(stalled, 2),
     )

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from weft.dataplane import measure_memory
+from weft.jobs.diagnostics.refetches import describe_refetches
 from weft.jobs.diagnostics.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_stalls
 from weft.jobs.outage_notice import OutageNotice
 from weft.jobs.process_memory import measure_process
@@ -38,8 +39,8 @@ class Summary:
             managed = use.managed_bytes()
             name = measure_process(max(managed, key=managed.__getitem__, default=0)).name or self._name
             when, free_bytes = f"the last {WINDOW_S:.0f} s", measure_memory().available_bytes + use.here_bytes
-            self._warn(describe_stalls(name, part, when, self.peak_bytes, free_bytes, may_grow=True))
-            self._explain_disk()
+            stalls = describe_stalls(name, part, when, self.peak_bytes, free_bytes, may_grow=True)
+            self._warn(f"{stalls}. It has {_describe_places(use, self._elsewhere)}{self._explain()}")
 
     def note_exit(self, name: str, evicted_pages: int) -> None:
         """Take the result of a process."""
@@ -56,24 +57,30 @@ class Summary:
             self._warn(self._describe_installs())
         if is_wanted or (part >= STALLED_PART_MIN and WINDOW_S <= wall_s <= self._outage.age_s(now_s)):
             free_bytes = measure_memory().available_bytes
-            self._warn(describe_stalls(self._name, part, f"its {wall_s:.1f} s", self.peak_bytes, free_bytes))
-            self._explain_disk()
+            stalls = describe_stalls(self._name, part, f"its {wall_s:.1f} s", self.peak_bytes, free_bytes)
+            self._warn(stalls + self._explain())
 
-    def _explain_disk(self) -> None:
+    def _explain(self) -> str:
+        """The sentences that follow one about stalls."""
+        last, text = self._last, ""
+        if last.restored_pages:
+            text += f". {describe_refetches(last.restored_pages, last.estimates, self.peak_bytes)}"
         if self._disk_bytes:
-            self._warn(f"the job had up to {format_size(self._disk_bytes)} on {self._disk_reason}")
+            text += f". It has had up to {format_size(self._disk_bytes)} on {self._disk_reason}"
+        return text
 
     def _describe(self) -> str:
         peak, last = self._most_evicted, self._last
         processes = f"; {self._paged_count} processes were paged" if self._paged_count > 1 else ""
-        where = "remote or on disk" if self._disk_bytes else "remote"
         return (
-            f"{self._name} had {format_size(max(0, peak.here_bytes - peak.compressed_memory_bytes))} uncompressed, "
-            f"{format_size(peak.compressed_bytes)} compressed to {format_size(peak.compressed_memory_bytes)} and "
-            f"{format_size(peak.away_bytes)} {where}; {last.evicted_pages:,} pages were evicted, "
-            f"{last.compressed_faults:,} faults hit the compressed tier, and {last.remote_faults:,} were {where}"
-            f"{processes}"
+            f"{self._name} had {_describe_places(peak, self._elsewhere)}; {last.evicted_pages:,} pages were evicted, "
+            f"{last.compressed_faults:,} faults hit the compressed tier, and {last.remote_faults:,} were "
+            f"{self._elsewhere}{processes}"
         )
+
+    @property
+    def _elsewhere(self) -> str:
+        return "remote or on disk" if self._disk_bytes else "remote"
 
     def _describe_installs(self) -> str:
         last = self._last
@@ -81,3 +88,11 @@ class Summary:
             f"{last.faults:,} faults took {last.install_calls:,} install calls, for {last.new_pages:,} new pages and "
             f"{last.restored_pages:,} evicted ones"
         )
+
+
+def _describe_places(use: Use, elsewhere: str) -> str:
+    return (
+        f"{format_size(max(0, use.here_bytes - use.compressed_memory_bytes))} uncompressed, "
+        f"{format_size(use.compressed_bytes)} compressed to {format_size(use.compressed_memory_bytes)} and "
+        f"{format_size(use.away_bytes)} {elsewhere}"
+    )

@@ -40,6 +40,8 @@ class Use(Struct, frozen=True, kw_only=True):
     remote_fault_us: int = 0
     compressed_faults: int = 0
     evicted_pages: int = 0
+    estimates: tuple[int, int] = (0, 0)
+    """Of `restored_pages` with a quarter more memory, and with a half more."""
     processes: tuple[ConnectedProcess, ...] = ()
 
     @property

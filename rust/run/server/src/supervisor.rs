@@ -138,6 +138,8 @@ pub struct Use {
     #[serde(flatten)]
     pub counts: Counts,
     pub evicted_pages: u64,
+    /// Of `restored_pages` with a quarter more memory, and with a half more.
+    pub estimates: [u64; 2],
     pub processes: Vec<ProcessUse>,
 }
 

@@ -12,6 +12,7 @@ use weft_paging::slots::Slots;
 
 use crate::address_space::{AddressSpace, Block};
 use crate::budget::{Budget, Phase};
+use crate::refaults::Refaults;
 use crate::sharing::Sharing;
 
 /// Names an address space. It is never reused.
@@ -25,6 +26,8 @@ pub struct Job {
     pub budget: Budget,
     /// The evicted content.
     pub slots: Slots,
+    /// What the pages that have returned show.
+    pub refaults: Refaults,
     phase: Phase,
     spaces: BTreeMap<SpaceId, AddressSpace>,
     sharing: Sharing,
@@ -42,6 +45,7 @@ impl Job {
         Self {
             budget: Budget { limit, storage: 0 },
             slots,
+            refaults: Refaults::default(),
             phase: Phase::Native,
             spaces,
             sharing,

@@ -49,7 +49,15 @@ unsafe extern "C" fn syscall() {
     );
 }
 
-unsafe extern "C" fn map(_: c_long, at: *mut c_void, len: usize, protection: c_int, flags: c_int, file: c_int, offset: off_t) -> *mut c_void {
+unsafe extern "C" fn map(
+    _: c_long,
+    at: *mut c_void,
+    len: usize,
+    protection: c_int,
+    flags: c_int,
+    file: c_int,
+    offset: off_t,
+) -> *mut c_void {
     // SAFETY: the caller's promise.
     unsafe {
         if Barrier::is_held() {

@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use tikv_jemalloc_sys as jemalloc;
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::runtime::threads;
 use crate::interpose::mapping_calls::pages_at;
 use crate::job::mappings::Flags;
 use crate::job::state::Access;
 use crate::runtime::own_mappings::{self, Zone};
 use crate::runtime::releasing_calls;
+use crate::runtime::threads;
 use crate::tracking;
 
 const READ_WRITE: c_int = libc::PROT_READ | libc::PROT_WRITE;

@@ -174,6 +174,7 @@ impl Pager {
             stalled_us: self.faults.stalled().as_micros() as u64,
             counts: self.faults.counts,
             evicted_pages: self.job.evictions(),
+            estimates: self.job.refaults.estimates(),
             processes,
         }));
     }
