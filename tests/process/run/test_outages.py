@@ -14,11 +14,13 @@ from pathlib import Path
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, stop, stopped
 from tests.process.run.test_failing_jobs import finish, start
 from tests.process.run.test_failing_jobs import pytestmark as of_jobs
+from weft.client.regions.region_of_other_process import RemoteRegion
 from weft.jobs.outage_notice import OutageNotice
-from weft.model.errors import PageUnavailable
+from weft.model.errors import LenderSilent, PageUnavailable
 
 pytestmark = of_jobs
 
@@ -129,3 +131,10 @@ def test_array_that_waits_out_outages_does_not_wait_for_lost_memory(lenders):
         lenders.lend("a")
         with pytest.raises(PageUnavailable, match="is lost"):
             array[:]
+
+
+def test_region_on_a_lender_that_has_just_died_is_given_up(lenders):
+    lenders.nodes["a"].child.kill()
+    with pytest.raises(LenderSilent, match="the lender a does not answer"):
+        RemoteRegion(lenders.cluster, "region", 8 << 20, replicas=1, say=lambda *_: None)
+    wait_until(lambda: not lenders.cluster.regions())

@@ -26,13 +26,14 @@ from weft.client.regions.region_transports import Lender
 from weft.client.regions.temporary_regions import with_space
 from weft.client.regions.undetached_attachments import release_lease
 from weft.dataplane import RdmaRecord
-from weft.model.errors import CapacityExceeded
+from weft.model.errors import CapacityExceeded, LenderSilent
 from weft.runtime.periodic import PeriodicTasks
 
 Say = Callable[[str, Mapping[str, Any]], None]
 """Sends a message of this name to the pager."""
 
 _RELEASE_TIMEOUT_S: Final = 5.0
+_PLANNED_WAIT_MS: Final = 1_000
 
 
 class RemoteRegion:
@@ -166,7 +167,7 @@ def _make_region(
         return session.ask(coordinator.plan_region(name, size_bytes, replicas=replicas, temporary=True, borrower=here))
 
     try:
-        with_space(session, plan)
+        _await_lenders(session, with_space(session, plan))
         opened = session.ask(coordinator.attach(name, "exclusive", session.holder, takeover=False))
     except CapacityExceeded:
         making.release()
@@ -177,6 +178,15 @@ def _make_region(
     lock = HolderLock(opened.attachment_id)
     making.release()
     return opened, lock
+
+
+def _await_lenders(session: Session, info: RegionInfo) -> None:
+    """Give a region up as soon as one of its lenders is found silent. The coordinator would wait for a minute."""
+    while info.state == "planned" and not info.silent:
+        info = session.ask(session.coordinator.region(info.name, wait_ms=_PLANNED_WAIT_MS))
+    if info.state == "planned":
+        session.ask(session.coordinator.delete_region(info.name))
+        raise LenderSilent(f"the lender {info.silent[0]} does not answer; check `weft status`", region=info.name)
 
 
 def _region(bands: Bands, replicas: Extents, copies: Extents, lenders: Sequence[Lender]) -> dict[str, Any]:
