@@ -13,7 +13,7 @@ from weft.runtime.command_failed import CommandFailed
 
 GIB = 1 << 30
 URL = "http://10.0.0.1:4000"
-SCRIPT = {"SLURMD_NODENAME": "n1", "SLURM_TASK_PID": "70", "WEFT_COORDINATOR": URL}
+SCRIPT = {"SLURMD_NODENAME": "n1", "SLURM_TASK_PID": "70", "WEFT_COORDINATOR": URL, "WEFT_SECRET": "s" * 32}
 CGROUP = MachineMemory(total_bytes=64 * GIB, available_bytes=63 * GIB)
 
 

@@ -88,7 +88,7 @@ class Background:
             self._await_idle(_IDLE_S, time.monotonic() + _WORK_S)
             if self._release(release, may_wait=ending.status <= _SIGNALLED):
                 return ending
-            cause = "whose evicted memory did not fit"
+            cause = "which could not be released"
         else:
             cause = self._await_work(_ASKED_WORK_S if ending.was_asked else _WORK_S)
         request = self._request
@@ -113,10 +113,10 @@ class Background:
         while self._request is None:
             if not self._reap() or (state := release()).is_done:
                 return True
-            if state.shortage and not may_wait:
-                return False
             if notice_s < math.inf and (state.shortage or time.monotonic() > notice_s):
-                cause = state.shortage or "not all have fetched their pages, and a stopped one cannot"
+                if not may_wait:
+                    return False
+                cause = state.shortage or "one is stopped, has no eviction thread, or is still fetching its pages"
                 warn(f"the program has exited; still serving {_describe(_names(self._processes()))}: {cause}")
                 notice_s, pause_s = math.inf, _SERVING_POLL_S
             self._take_signal(pause_s)

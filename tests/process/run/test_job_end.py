@@ -113,6 +113,19 @@ def test_released_process_has_its_pages_and_can_grow_and_fork(start, tmp_path, m
         do("check", "fork", "grow 48", "rewrite", "fork", "check")
 
 
+@pytest.mark.parametrize("hidden", ["", "after-6.1", WITHOUT_PRIVILEGES])
+@pytest.mark.parametrize("habit", ["forks", "exits", "unshares"])
+def test_process_may_change_while_it_is_released(start, tmp_path, monkeypatch, habit, hidden):
+    if habit == "unshares" and subprocess.run(["unshare", "--user", "true"], check=False).returncode:
+        pytest.skip("user namespaces are not allowed here")
+    monkeypatch.setenv("WEFT_HIDE_KERNEL_FEATURES", hidden)
+    subprocess.run(["cc", "-O1", "-pthread", PROGRAMS / "released.c", "-o", tmp_path / "released"], check=True)
+    os.mkfifo(tmp_path / "ready")
+    script = f"./released {habit} >result 2>&1 & read <ready"
+    assert finish(start(script, "--local", "24MiB", shortened="IDLE_S = it._WORK_S = 0")) == (0, "")
+    assert wait_until((tmp_path / "result").read_text) == "right\n"
+
+
 def test_stopped_process_is_served_until_it_continues(start, tmp_path):
     with daemon_in(tmp_path) as (script, do):
         job = start(script, "--local", "24MiB", shortened="IDLE_S = it._NOTICE_S = 0")
@@ -137,7 +150,7 @@ def test_pages_that_do_not_fit_are_served_unless_the_program_has_crashed(start, 
             assert any(re.search(r"still serving python.* MiB is evicted", line) for line in job.stderr)
             do("check")
     ended, messages = finish(job)
-    assert (ended, "whose evicted memory did not fit" in messages) == (status, status != 0)
+    assert (ended, "which could not be released" in messages) == (status, status != 0)
 
 
 def test_late_process_gives_nothing_to_a_stranger_on_the_jobs_socket(start, tmp_path):

@@ -137,14 +137,6 @@ def test_tests_of_cpython_pass(pool: Pool) -> None:
     assert child.wait(WHOLE_S) == 0, child.lines
 
 
-def test_background_processes_end_with_the_program(pool: Pool) -> None:
-    child = start(pool, "sh", "-c", "sleep 300 >/dev/null 2>&1 & echo $!")
-    assert child.wait(WHOLE_S) == 0
-    process, message = lines_of_program(child)
-    assert not Path(f"/proc/{process}").exists()
-    assert f"killed sleep (pid {process})" in message
-
-
 def test_child_outlives_its_parent(pool: Pool) -> None:
     child = grow(pool, "leave_child")
     assert child.wait(WHOLE_S) == 0, child.lines

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd};
 
 use rustix::event::{EventfdFlags, eventfd};
-use rustix::mm::{MapFlags, ProtFlags, mmap};
+use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use weft_run_protocol::{Connection, Mailbox, Method, Order, Report};
 use weft_sys::granted_files::{MEMORY, PAGEMAP, USERFAULTFD};
@@ -116,10 +116,17 @@ impl Link {
         Ok((self.membership, self.is_paging))
     }
 
-    /// Lets this process outlive the pager, and waits until that has closed its userfaultfd.
+    /// Lets this process outlive the pager. Its mappings must be unregistered, and it must not fork meanwhile.
     pub fn leave(&self) {
+        let (area, protection) = (job().control_area, ProtFlags::READ | ProtFlags::WRITE);
+        // A fork would otherwise wait for the pager to read its event.
+        let _ =
+            self.uffd.unregister(area.registered().start, (area.registered().end - area.registered().start) as usize);
         // Without `O_ASYNC`, the lifeline sends no signal.
         let _ = rustix::fs::fcntl_setfl(&self.lifeline, rustix::fs::OFlags::empty());
+        let flags = MapFlags::PRIVATE | MapFlags::FIXED;
+        // SAFETY: zeros are a valid mailbox, and no request is in progress. The watchdog kills a process that maps the pager's.
+        let _ = unsafe { mmap_anonymous(area.mailbox() as *mut _, size_of::<Mailbox>(), protection, flags) };
         let _ = self.connection.send(Report::Left, &[]);
         while self.connection.receive::<Order>().is_ok() {}
     }

@@ -74,12 +74,11 @@ fn start_thread(process: &mut Process, origin: Origin<'_>) -> io::Result<Joined>
 /// Ends the eviction thread, and returns whether there was one. The pager still serves this process's faults.
 pub fn dismiss() -> bool {
     let access = STATE.job.get().filter(|job| job.is_owner()).and_then(|_| Access::shared());
-    let Some(evictor) = access.and_then(|access| access.process(|process| process.evictor.take())) else {
-        return false;
-    };
+    let take = |process: &mut Process| Some((process.evictor.take()?, process.membership.is_none()));
+    let Some((evictor, has_left)) = access.and_then(|access| access.process(take)) else { return false };
     let _signals = threads::BlockedSignals::new();
     threads::as_ours(|| {
-        while job().call(Request::DismissEvictor) == DECLINED {
+        while !has_left && job().call(Request::DismissEvictor) == DECLINED {
             std::thread::sleep(LOCK_TIMEOUT);
         }
         evictor.join();

@@ -275,14 +275,14 @@ impl Process {
         }
     }
 
-    /// Fetches all pages, because the job ends and this process continues. Its eviction thread is the caller.
+    /// Fetches all pages, because the job ends and this process continues. Its eviction thread is the caller, and exits next.
     pub fn leave_job(&mut self) {
         call_pins::pin_all();
         if self.is_paged() {
             job().call(Request::Release);
         }
         self.advise_forks(0..u64::MAX, libc::MADV_DOFORK);
-        (self.phase, self.membership, self.evictor) = (Phase::Unpaged(None), None, None);
+        (self.phase, self.membership) = (Phase::Unpaged(None), None);
     }
 
     /// Prints why it is not paged, once that matters.

@@ -131,7 +131,7 @@ impl Pager {
         if is_full && !is_known && !self.processes.is_empty() {
             return drop(connection.send(refusal(Errno::MFILE.into()), &[]));
         }
-        if self.stage != leaving::Stage::Serving && parent.is_none() && !is_known {
+        if self.stage == leaving::Stage::Left {
             return drop(connection.send(refusal(Errno::SHUTDOWN.into()), &[]));
         }
         if parent.is_none_or(|parent| self.processes.contains_key(&parent)) {

@@ -13,8 +13,9 @@ const UNLIMITED_PAGES: u64 = 1 << 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Serving,
-    /// New processes are refused, except for the children of those that are still served.
+    /// New processes still join, and leave at once. A fork begins with the same request as they do.
     Leaving,
+    /// They are refused.
     Left,
 }
 

@@ -10,6 +10,7 @@ use weft_sys::readiness::{Interest, wait_for};
 use weft_sys::{clock, outage};
 
 use super::Pager;
+use super::leaving::Stage;
 use crate::supervisor::{Excess, ProcessUse, Said, Use};
 
 /// How often exits and copies on write are looked for while there can be any, and at most which part of the time that takes.
@@ -160,7 +161,11 @@ impl Pager {
         self.supervisor.say(&Said::Use(Use {
             is_paging,
             is_thrashing: self.storage.policy.is_thrashing(),
-            budget_bytes: self.job.budget.limit * PAGE_BYTES,
+            budget_bytes: if self.stage == Stage::Serving {
+                self.job.budget.limit * PAGE_BYTES
+            } else {
+                self.settings.local_bytes
+            },
             here_bytes: self.job.charged() * PAGE_BYTES,
             stranded_bytes: if self.storage.is_full() { stranded * PAGE_BYTES } else { 0 },
             unpaged_bytes: if is_paging { unpaged * PAGE_BYTES } else { 0 },
