@@ -79,7 +79,7 @@ def test_step_on_all_nodes_may_borrow_from_all() -> None:
 
 
 def test_login_node_keeps_the_usual_local_limit() -> None:
-    assert plan_gib({}) == (31, 4 * 56, None)
+    assert plan_gib({"WEFT_SECRET": "s" * 32}) == (31, 4 * 56, None)
 
 
 @pytest.mark.parametrize(
