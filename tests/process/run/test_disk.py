@@ -89,7 +89,7 @@ def test_job_that_forks_needs_no_cluster(pool, folder, hidden):
     said = end(job)
     assert f"on the disk of {folder}, because the job has no lenders" in said
     assert "exceeded" not in said
-    found = re.search(r"each page ([\d.]+) times; .* about ([\d.]+) MiB, .* about ([\d.]+) MiB", said)
+    found = re.search(r"each page ([\d.]+) times; .* roughly ([\d.]+) MiB, .* half more ([\d.]+) MiB", said)
     assert float(found[1]) > 1
     assert float(found[2]) > float(found[3]) > 0
 

@@ -14,5 +14,5 @@ def describe_refetches(fetched_pages: int, estimates: tuple[int, int], peak_byte
     fetched, quarter, half = (format_size(pages * PAGE_BYTES) for pages in (fetched_pages, *estimates))
     return (
         f"It has fetched {fetched}, or each page {count_refetches(fetched_pages, peak_bytes):.1f} times; with a "
-        f"quarter more local memory it would fetch about {quarter}, and with a half more about {half}"
+        f"quarter more local memory it would fetch roughly {quarter}, and with a half more {half}"
     )
