@@ -53,8 +53,6 @@ fn start() {
     let Some(job) = std::env::var("WEFT_RUN").ok().and_then(|setting| read_job(&setting)) else { return };
     c_library::begin();
     releasing_calls::begin();
-    #[cfg(target_arch = "x86_64")]
-    crate::interpose::numbered_calls::begin();
     exec::environment::begin(job.local_bytes);
     if !other_allocator::redirect_c_library() {
         return obstacles::report("it has its own allocator, which cannot be overridden with this C library");

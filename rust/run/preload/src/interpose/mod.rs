@@ -10,7 +10,7 @@ pub mod locale_calls;
 pub mod mapping_calls;
 pub mod memory_file_calls;
 #[cfg(target_arch = "x86_64")]
-pub mod numbered_calls;
+mod numbered_calls;
 pub mod program_heap;
 mod protection_calls;
 mod remapping_calls;

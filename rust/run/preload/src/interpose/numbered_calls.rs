@@ -9,14 +9,22 @@ use weft_sys::loaded_objects::{self, base_of};
 
 use super::mapping_calls;
 use crate::runtime::barrier::Barrier;
-use crate::runtime::own_mappings;
+use crate::runtime::{own_mappings, threads};
 use crate::{function, next_function};
 
 /// A program has its reasons to make a smaller mapping that way, and little is lost if that stays resident.
 const HEAP_BYTES_MIN: u64 = 64 << 20;
 
-/// Called before the program's own code. It does nothing if another library wraps that function.
-pub fn begin() {
+#[used]
+#[unsafe(link_section = ".init_array")]
+static CONSTRUCTOR: extern "C" fn() = begin;
+
+extern "C" fn begin() {
+    threads::as_ours(redirect);
+}
+
+/// It does nothing if another library wraps that function.
+fn redirect() {
     if base_of(function(libc::RTLD_DEFAULT, c"syscall")) != base_of(next_function(c"gnu_get_libc_version")) {
         return;
     }
