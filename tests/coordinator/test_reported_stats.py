@@ -103,6 +103,7 @@ async def test_job_is_in_the_overview_until_it_stops_reporting(client, lender):
     [attachment] = (await client.ok("GET", "/regions/r"))["attachments"]
     assert "job" not in attachment["reported"], "released clients refuse unknown fields there"
     [row] = (await client.ok("GET", "/overview"))["jobs"]
-    assert row == {**job, "local_bytes": 0, "compressed_bytes": 0, "holder": attachment["holder"]}
+    unreported = dict.fromkeys(("local_bytes", "compressed_bytes", "disk_bytes", "fetches_per_page"), 0)
+    assert row == {**job, **unreported, "holder": attachment["holder"]}
     client.clock.advance(31_000)
     assert (await client.ok("GET", "/overview"))["jobs"] == []
