@@ -138,8 +138,9 @@ def test_damaged_page_is_an_error(pool, folder, fault):
     else:
         os.truncate(file, 0)
     said = end(job, LOST, "check")
-    cause = "a read has failed" if fault == "truncated" else "it returned different data than was stored"
-    assert f"the disk of {folder}: {cause}" in said
+    # A later write can extend a truncated file again, and its holes then read as zeros.
+    causes = ["it returned different data than was stored", *["a read has failed"] * (fault == "truncated")]
+    assert any(f"the disk of {folder}: {cause}" in said for cause in causes), said
     assert "--replicas" not in said
 
 
