@@ -5,6 +5,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+/// So much of a cgroup's kernel memory is taken for pipes, sockets and the like.
+const KERNEL_OBJECTS_BYTES: u64 = 16 << 20;
+
 /// A memory cgroup.
 pub struct Cgroup {
     /// Where its files are.
@@ -75,7 +78,19 @@ impl Cgroup {
     pub fn used(&self) -> u64 {
         let statistics = self.read("memory.stat");
         let reclaimable: u64 = self.names().reclaimable.iter().filter_map(|name| number_in(&statistics, name)).sum();
-        self.read(self.names().usage).trim().parse().unwrap_or(0_u64).saturating_sub(reclaimable)
+        self.number(self.names().usage).saturating_sub(reclaimable + self.kernel_caches())
+    }
+
+    /// Version 1 has only the sum of a cgroup's kernel memory. Version 2 has no such file.
+    fn kernel_caches(&self) -> u64 {
+        match self.number("memory.kmem.usage_in_bytes").saturating_sub(KERNEL_OBJECTS_BYTES) {
+            0 => 0,
+            bytes => caches_in(bytes, &std::fs::read_to_string("/proc/meminfo").unwrap_or_default()),
+        }
+    }
+
+    fn number(&self, name: &str) -> u64 {
+        self.read(name).trim().parse().unwrap_or(0)
     }
 
     /// The limit of the ancestors that a container does not show above this cgroup. Only version 1 tells it.
@@ -95,8 +110,25 @@ impl Cgroup {
     }
 }
 
+/// How much of some kernel memory is caches, such as that of file names, even if it includes all page tables and stacks of the machine.
+fn caches_in(kernel_bytes: u64, meminfo: &str) -> u64 {
+    let field = |name| number_in(meminfo, name).unwrap_or(0) << 10;
+    kernel_bytes.saturating_sub(field("PageTables:") + field("KernelStack:")).min(field("SReclaimable:"))
+}
+
 /// The number behind `name` in lines of names and numbers.
 pub(crate) fn number_in(lines: &str, name: &str) -> Option<u64> {
     let mut words = lines.lines().map(str::split_whitespace);
     words.find_map(|mut line| (line.next()? == name).then(|| line.next())?)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn page_tables_are_no_caches() {
+        let meminfo = "SReclaimable: 500 kB\nKernelStack: 10 kB\nPageTables: 90 kB\n";
+        assert_eq!([50, 300, 900].map(|kib| caches_in(kib << 10, meminfo) >> 10), [0, 200, 500]);
+    }
 }

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -114,6 +115,13 @@ def test_late_job_gets_a_share_of_a_full_cgroup_and_returns_it(pool, in_400_mib,
 def test_local_equal_to_the_cgroups_limit_is_lowered(pool, in_200_mib):
     (warning,) = finish(start(pool, "--local 200MiB", sys.executable, "-c", FILL.format(256), first=in_200_mib))
     assert "--local is 200.0 MiB, but this machine or cgroup has 200.0 MiB" in warning
+
+
+def test_cache_of_file_names_counts_as_free(pool, in_400_mib, tmp_path):
+    look = "import os; [os.access(f'{number:0150}', 0) for number in range(800_000)]"
+    first = f"{in_400_mib}; cd {tmp_path}; {sys.executable} -c {shlex.quote(look)}"
+    said = "\n".join(finish(start(pool, "-v", "true", first=first)))
+    assert float(re.search(r"--local is ([\d.]+) MiB", said)[1]) > 150, said
 
 
 def test_program_is_paged_under_a_limit_on_its_address_space(pool):
