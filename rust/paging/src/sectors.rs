@@ -202,6 +202,13 @@ impl Sectors {
         (self.free_count() < sectors / 2 && !self.is_complete()).then(|| sectors.min(self.missing()) * PAGE_BYTES)
     }
 
+    /// Whether copies of resident pages may keep their sectors. They save writes, but must not cause a request that reserves more than
+    /// twice the `needed` sectors.
+    pub fn has_space_for_copies(&self, needed: u64) -> bool {
+        let (capacity, next) = (self.capacity(), next_region_sectors(self.capacity()));
+        capacity + next <= 2 * needed || self.free_count() > next / 2 + next / 8
+    }
+
     /// Removes an empty region that would not be wanted again soon, and returns its number. Region 0 stays, because the job
     /// reports its use with the oldest lease.
     pub fn remove_surplus(&mut self) -> Option<usize> {
@@ -293,6 +300,19 @@ mod tests {
         let (mut sectors, taken) = filled(256);
         taken.into_iter().filter(|sector| ![70, 255].contains(&sector.0)).for_each(|sector| sectors.release(sector));
         assert_eq!(sectors.empty_runs(0), [0..64, 128..192, 256..sectors.capacity()]);
+    }
+
+    #[test]
+    fn copies_do_not_double_the_capacity() {
+        let needed = 27_000;
+        let (mut sectors, _) = filled(needed);
+        while sectors.has_space_for_copies(needed as u64) {
+            sectors.allocate(64).unwrap();
+            if let Some(size_bytes) = sectors.wanted_bytes() {
+                sectors.add(sectors.regions.len(), size_bytes);
+            }
+        }
+        assert!((needed as u64 * 3 / 2..=needed as u64 * 2).contains(&sectors.capacity()));
     }
 
     #[test]

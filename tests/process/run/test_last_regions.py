@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.conftest import DEADLINE_S, Pool
+from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool
 from weft.jobs.unservable_programs import find_obstacle
 
 pytestmark = [
@@ -18,6 +18,18 @@ import random
 blocks = [random.Random(seed).randbytes(1 << 20) for seed in range(150)]
 print("wrong:", [seed for seed, block in enumerate(blocks) if block != random.Random(seed).randbytes(1 << 20)])
 """
+
+
+def test_job_reserves_at_most_twice_what_it_has_evicted(pool: Pool) -> None:
+    pool.lend("large", 512)
+    job = pool.run_module(
+        "weft.cli", "run", "--local", "100MiB", "--", sys.executable, str(PROGRAMS / "stepped_job.py")
+    )
+    for step in ("grow 200", "check", "check"):
+        job.say(step)
+        job.line_with("done", 4 * DEADLINE_S)
+    assert sum(region.size_bytes for region in pool.cluster.regions()) <= 2 * 115 << 20
+    job.end()
 
 
 def test_read_does_not_run_past_a_region_that_ends_within_a_stripe(pool: Pool) -> None:

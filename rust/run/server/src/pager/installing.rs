@@ -75,7 +75,7 @@ impl Pager {
         self.process(space).must_retry |= matches!(result, Err(Halt { why: Why::Changing, .. }));
         self.faults.resolve(space, &(first..first + count));
         for pages in Pages::of(first..first + count) {
-            self.job.installed(space, pages, origin == Origin::Remote && !self.storage.is_scarce());
+            self.job.installed(space, pages, origin == Origin::Remote && self.storage.keeps_copies);
             for child in self.unborn_of(space) {
                 *child.installed.entry(pages.block).or_default() |= pages.bits;
             }

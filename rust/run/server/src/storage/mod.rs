@@ -27,6 +27,8 @@ use writeback::Writeback;
 pub struct Storage {
     pub tier: Tier,
     pub policy: TierPolicy,
+    /// Whether a page that is fetched now keeps its slot, which spares a write if it stays unchanged.
+    pub keeps_copies: bool,
     regions: Regions,
     /// The regions on lenders, by their numbers.
     leases: BTreeMap<usize, Lease>,
@@ -50,6 +52,7 @@ impl Storage {
         Ok(Self {
             tier: Tier::default(),
             policy: TierPolicy::new(options),
+            keeps_copies: false,
             regions: Regions::default(),
             leases: BTreeMap::new(),
             files: BTreeMap::new(),
@@ -172,6 +175,9 @@ impl Storage {
         }
         self.writeback.send(&mut self.regions, self.has_disk);
         self.tier.trim(&job.slots);
+        // Others may need the pool, but on a disk each write costs more than its space.
+        self.keeps_copies =
+            !self.is_scarce() && (self.policy.uses_disk || self.regions.sectors.has_space_for_copies(job.evicted()));
         job.budget.storage = self.tier.memory_pages() + self.writeback.excess_pages();
     }
 }
