@@ -13,6 +13,8 @@ OUTAGE_TIMEOUT_S: Final = 600
 """The default of --outage-timeout: a large switch takes several minutes to reboot."""
 _REPORTED_S: Final = 2.0
 """A shorter outage is not reported."""
+_STALLED_S: Final = 6.0
+"""After a shorter stall, the job may have turned to a replica or to its disk."""
 _QUIET_S: Final = 10.0
 """An outage is over when nothing has failed for this long, as in `rust/sys/src/outage.rs`."""
 _UNNOTICED_S: Final = 5.0
@@ -33,13 +35,14 @@ class OutageNotice:
         self._signalled_s = float("inf")
         self._is_reported = False
 
-    def note(self, at_s: float) -> None:
-        """Note that the job has waited in vain for a lender or the coordinator."""
+    def note(self, at_s: float, stalled_s: float = float("inf")) -> None:
+        """Note that a request has waited in vain for a lender or the coordinator, and the job's stall, if known."""
         with self._lock:
             if not self.timeout_s or at_s <= self._last_s:
                 return
             self._began_s, self._last_s = at_s if self._began_s is None else self._began_s, at_s
-            if not self._is_reported and at_s - self._began_s >= _REPORTED_S:
+            is_waiting = stalled_s >= min(_STALLED_S, self.timeout_s)
+            if not self._is_reported and is_waiting and at_s - self._began_s >= _REPORTED_S:
                 self._is_reported = True
                 self._report(
                     f"remote memory is unreachable; the job waits for up to {self.timeout_s:g} s (--outage-timeout), "

@@ -95,8 +95,18 @@ def test_signal_counts_from_just_before_the_outage_is_noticed(signalled_s, is_ki
     notice = OutageNotice(600, lambda _: None, lambda: kills.append(True))
     notice.note_signal(signalled_s)
     for at_s in range(100, 110):
-        notice.note(at_s)
+        notice.note(at_s, stalled_s=at_s - 95)
     assert kills == [True] * is_killed
+
+
+def test_job_that_continues_is_not_said_to_wait():
+    said = []
+    notice = OutageNotice(600, said.append, lambda: None)
+    for at_s in range(100, 120):
+        notice.note(at_s, stalled_s=0.1)
+    assert said == []
+    notice.note(120, stalled_s=7)
+    assert WAITS in said[0]
 
 
 def test_interrupt_kills_a_waiting_job_that_handles_the_signal(lenders):

@@ -209,7 +209,7 @@ class Supervisor:
             case "region_state":
                 self._regions.note_state(message.pop("number"), message)
             case "outage":
-                self._outage.note(time.monotonic() - message["age_ms"] / 1_000)
+                self._outage.note(time.monotonic() - message["age_ms"] / 1_000, message["stalled_ms"] / 1_000)
             case "page_lost":
                 self.has_lost_page = True
                 self.has_lost_disk_page |= message["is_on_disk"]

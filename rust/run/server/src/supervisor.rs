@@ -63,6 +63,8 @@ pub enum Said {
     /// The job has last waited in vain for its memory so long ago. Repeated with every report during an outage.
     Outage {
         age_ms: u64,
+        /// For how long some thread has been waiting now. With a replica or a disk, a job may continue.
+        stalled_ms: u64,
     },
     Use(Use),
     /// It needs another temporary region, of this size.

@@ -72,7 +72,12 @@ impl Faults {
 
     /// For how long at least one thread has waited.
     pub fn stalled(&self) -> Duration {
-        self.stalled + self.stalled_since.map_or(Duration::ZERO, clock::since)
+        self.stalled + self.current_stall()
+    }
+
+    /// The part of that which has not ended.
+    pub fn current_stall(&self) -> Duration {
+        self.stalled_since.map_or(Duration::ZERO, clock::since)
     }
 }
 

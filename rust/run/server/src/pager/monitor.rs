@@ -132,7 +132,10 @@ impl Pager {
             self.storage.report(&mut self.supervisor);
         }
         if let Some(age) = outage::age() {
-            self.supervisor.say(&Said::Outage { age_ms: age.as_millis() as u64 });
+            self.supervisor.say(&Said::Outage {
+                age_ms: age.as_millis() as u64,
+                stalled_ms: self.faults.current_stall().as_millis() as u64,
+            });
         }
         self.report();
     }
