@@ -54,7 +54,15 @@ def check_default_size(output: str) -> None:
     assert "pages were evicted" in output
 
 
+def check_disk_alone() -> None:
+    """A job of eight times its cgroup, without a cluster."""
+    subprocess.run("mkfs.ext4 -q /dev/vda; mkdir /disk; mount /dev/vda /disk; chmod 1777 /disk", shell=True, check=True)
+    job = Cgroup("disk", "memory.max", {"TMPDIR": "/disk"}).start("a", FILL, str(8 * LIMIT_MIB))
+    assert "on the disk of /disk" in finish(job, 0)
+
+
 def main() -> None:
+    check_disk_alone()
     with lenders(600) as environment:
         for limit in ("memory.max", "memory.high"):
             check_default_size(finish(Cgroup(f"lone-{limit}", limit, environment).start("a", FILL, "180"), 0))

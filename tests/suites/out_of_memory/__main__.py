@@ -2,9 +2,9 @@
 
     python -m tests.suites.out_of_memory [--native] [NAME...]
 
-A job is rescued if it gives its native output within ten times its native time, or sooner than with a swap file. The
-status is 0 if 85% of the jobs are rescued, none gives a wrong result, and Weft names a cause for each of the others.
-The lender is outside the cgroup.
+A job is rescued if it gives its native output within ten times its native time, or sooner than with a swap file. Each
+runs twice: with a lender outside the cgroup, and without a cluster. The status is 0 if 85% of the jobs are rescued, no
+fewer without a cluster, none gives a wrong result, and Weft names a cause for each of the others.
 WEFT_HIDE_KERNEL_FEATURES=after-6.1 selects eviction by copying.
 """
 
@@ -15,7 +15,7 @@ import secrets
 import sys
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from enum import StrEnum
 
 from harness.swap import file_area, swapped_to
@@ -56,27 +56,23 @@ def run_native(job: Job) -> Outcome:
     return native
 
 
+def weft_run(settings: dict[str, str]) -> list[str]:
+    """The words before a command."""
+    kept = {name: os.environ[name] for name in os.environ.keys() - OWN_SETTINGS if name.startswith("WEFT_")}
+    variables = map("=".join, (kept | settings | {"WEFT_DATA_DIR": HOME}).items())
+    return ["env", *variables, sys.executable, "-m", "weft.cli", "run", "-v", "--"]
+
+
 @contextmanager
-def weft_run() -> Iterator[list[str]]:
-    """Start a cluster, and yield the words before a command that uses it."""
+def with_lender() -> Iterator[list[str]]:
     shared = {"WEFT_SECRET": secrets.token_hex(16), "WEFT_TRANSPORT": "tcp"}
     with Crew(shared, without=OWN_SETTINGS) as crew:
         url = start_coordinator(crew, {"WEFT_ENCRYPTION": "off"})
         start_node(crew, "lender", url, _LENT_BYTES)
-        kept = {name: os.environ[name] for name in os.environ.keys() - OWN_SETTINGS if name.startswith("WEFT_")}
-        settings = kept | shared | {COORDINATOR: url, "WEFT_DATA_DIR": HOME}
-        yield [
-            "env",
-            *map("=".join, settings.items()),
-            sys.executable,
-            "-m",
-            "weft.cli",
-            "run",
-            "-v",
-            "--disk",
-            "off",
-            "--",
-        ]
+        yield weft_run(shared | {COORDINATOR: url, "WEFT_RUN_DISK": "off"})
+
+
+MODES = {"lender": with_lender, "disk": lambda: nullcontext(weft_run({}))}
 
 
 def run_swapped(job: Job, native: Outcome, timeout_s: float) -> Outcome:
@@ -103,14 +99,14 @@ def describe(outcome: Outcome, native: Outcome) -> str:
     return f"{ending} after {outcome.seconds:.1f} s, {outcome.seconds / native.seconds:.1f} times native"
 
 
-def run_paged(job: Job, native: Outcome) -> Verdict:
+def run_paged(job: Job, native: Outcome, mode: str) -> Verdict:
     # A job that is killed leaves its remote memory reserved, so each has its own cluster.
-    with weft_run() as prefix:
+    with MODES[mode]() as prefix:
         paged = run_confined(job, _SLOWDOWN_STOPPED * native.seconds, limit_for(native), prefix)
     is_slow = paged.status == 0 and paged.seconds > _SLOWDOWN_MAX * native.seconds
     swapped = run_swapped(job, native, paged.seconds) if is_slow else None
     verdict = judge(native, paged, swapped)
-    result = f"{job.name}: {verdict}; {describe(paged, native)}; cgroup {limit_for(native) >> 20} MiB"
+    result = f"{job.name}, {mode}: {verdict}; {describe(paged, native)}; cgroup {limit_for(native) >> 20} MiB"
     if swapped is not None:
         result += f"; with swap, {describe(swapped, native)}"
     own = [line for line in paged.messages if line.startswith("weft:") and not _ROUTINE.match(line)]
@@ -130,15 +126,17 @@ def main() -> int:
     if os.geteuid() != 0:
         parser.error("run this as root, to create cgroups and to become an ordinary user")
     os.umask(0o022)
-    verdicts = Counter[Verdict]()
+    verdicts = {mode: Counter[Verdict]() for mode in MODES}
     for name in options.names or jobs:
         native = run_native(jobs[name])
-        if not options.native:
-            verdicts[run_paged(jobs[name], native)] += 1
-    if verdicts:
-        print(", ".join(f"{count} {verdict}" for verdict, count in verdicts.items()))
-    has_enough = 100 * verdicts[Verdict.RESCUED] >= _RESCUED_PERCENT * verdicts.total()
-    return int(not has_enough or verdicts[Verdict.UNEXPLAINED] + verdicts[Verdict.WRONG] > 0)
+        for mode in () if options.native else MODES:
+            verdicts[mode][run_paged(jobs[name], native, mode)] += 1
+    for mode, counts in verdicts.items():
+        print(f"{mode}:", ", ".join(f"{count} {verdict}" for verdict, count in counts.items()))
+    lender, disk = (verdicts[mode][Verdict.RESCUED] for mode in MODES)
+    has_enough = disk >= lender and 100 * lender >= _RESCUED_PERCENT * verdicts["lender"].total()
+    has_faults = any(counts[Verdict.UNEXPLAINED] + counts[Verdict.WRONG] for counts in verdicts.values())
+    return int(not has_enough or has_faults)
 
 
 if __name__ == "__main__":
