@@ -1,14 +1,14 @@
 //! Estimates how many pages a job would fetch with more memory.
 //!
-//! A refault's *distance* is the number of pages that were evicted since its own. Under LRU, more memory would avoid exactly the
-//! refaults with a shorter distance than that memory. This policy is not LRU, so the threshold is soft. Its two constants are fitted
-//! to real jobs; `docs/reference/benchmarks.md` has the error.
+//! A refault's *distance* is the number of pages that were evicted since its own. More memory avoids it if that holds the whole
+//! distance, and otherwise in proportion, as under a scan. That alone overrates the gain at short distances: this policy cannot see
+//! reads, and evicts pages in use at any size. So the estimate is the mean of this and of a second one, which depends on how much
+//! is evicted. `docs/reference/benchmarks.md` has the error.
 
 /// The additional memory of each estimate, as a part of the limit.
 const MORE_MEMORY: [f64; 2] = [0.25, 0.5];
-/// Half of the refaults are avoided whose distance is so many times the additional memory.
-const HALVING_DISTANCE: f64 = 1.5;
-const STEEPNESS: i32 = 3;
+/// By the second estimate, half of the refaults are avoided if so many times the additional memory is evicted. It is fitted to real jobs.
+const HALVING_TIMES: f64 = 2.0;
 
 /// The job's refaults so far.
 #[derive(Debug, Default)]
@@ -17,11 +17,13 @@ pub struct Refaults {
 }
 
 impl Refaults {
-    /// So many pages have returned at a distance, in a job with this limit.
-    pub(crate) fn note(&mut self, count: u64, distance: u64, limit: u64) {
-        for (unavoidable, more) in self.unavoidable.iter_mut().zip(MORE_MEMORY) {
-            let odds = (distance as f64 / (HALVING_DISTANCE * more * limit.max(1) as f64)).powi(STEEPNESS);
-            *unavoidable += count as f64 * odds / (1.0 + odds);
+    /// So many pages have returned at a distance, in a job with this limit and so many `evicted` pages.
+    pub(crate) fn note(&mut self, count: u64, distance: u64, evicted: u64, limit: u64) {
+        for (unavoidable, part) in self.unavoidable.iter_mut().zip(MORE_MEMORY) {
+            let more = part * limit.max(1) as f64;
+            let by_distance = 1.0 - more / more.max(distance as f64);
+            let by_size = evicted as f64 / (evicted as f64 + HALVING_TIMES * more);
+            *unavoidable += count as f64 * by_distance.midpoint(by_size);
         }
     }
 
@@ -36,12 +38,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_memory_avoids_the_refaults_at_short_distances() {
-        let estimates = |distance| {
+    fn more_memory_avoids_more_refaults_at_short_distances_and_if_little_is_evicted() {
+        let estimates = |distance, evicted| {
             let mut refaults = Refaults::default();
-            refaults.note(1000, distance, 800);
+            refaults.note(1024, distance, evicted, 800);
             refaults.estimates()
         };
-        assert_eq!([10, 300, 600, 80_000].map(estimates), [[0, 0], [500, 111], [888, 500], [999, 999]]);
+        assert_eq!(estimates(100, 0), [0, 0]);
+        assert_eq!(estimates(400, 400), [512, 170]);
+        assert_eq!(estimates(800, 2400), [822, 640]);
     }
 }

@@ -71,7 +71,9 @@ impl Job {
         let now = self.pressure();
         let block = self.space(id).block(pages.block);
         let (count, distance) = (pages.and(block.evicted()).count(), self.evictions - block.last_eviction);
-        self.refaults.note(count, distance, now.limit);
+        if count > 0 {
+            self.refaults.note(count, distance, self.evicted(), now.limit);
+        }
         let returns = self.space_mut(id).note_arrival(pages, now);
         self.adopt(id, pages, 0);
         self.update(id, pages.block, |block, slots| {
