@@ -34,27 +34,22 @@ pub enum RemoteCapacity {
     Full,
 }
 
-/// What one pager has observed of its link and of its program.
+/// What one pager has observed of its link and of its program. A disk counts as a link.
 pub struct TierPolicy {
     options: IoOptions,
     rates: VecDeque<f64>,
     /// When the program last faulted while it was thrashing, if that is recent.
     thrashed: Option<Instant>,
-    /// Whether pages go to a disk. That counts as a slow link: a small read takes long, and each write wears it.
-    pub uses_disk: bool,
 }
 
 impl TierPolicy {
     /// It assumes a fast link at first.
     pub fn new(options: &IoOptions) -> Self {
-        Self { options: *options, rates: VecDeque::new(), thrashed: None, uses_disk: false }
+        Self { options: *options, rates: VecDeque::new(), thrashed: None }
     }
 
     /// A transfer of many pages has ended.
     pub fn note_transfer(&mut self, bytes: u64, took: Duration) {
-        if self.uses_disk {
-            return;
-        }
         self.rates.push_front(bytes as f64 / took.as_secs_f64());
         self.rates.truncate(RATES_KEPT);
     }
@@ -84,7 +79,7 @@ impl TierPolicy {
     }
 
     fn avoids_link(&self) -> bool {
-        self.options.always_compresses || self.uses_disk || self.is_link_slow()
+        self.options.always_compresses || self.is_link_slow()
     }
 
     /// Which pages are compressed now.

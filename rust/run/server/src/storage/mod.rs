@@ -73,7 +73,6 @@ impl Storage {
 
     /// Periodic work.
     pub fn maintain(&mut self) {
-        self.policy.uses_disk = !self.files.is_empty() && (self.leases.is_empty() || self.disk_pages() > 0);
         for (number, file) in &mut self.files {
             file.note_use(self.regions.sectors.used_count(|other| other == *number));
         }
@@ -175,9 +174,9 @@ impl Storage {
         }
         self.writeback.send(&mut self.regions, self.has_disk);
         self.tier.trim(&job.slots);
-        // Others may need the pool, but on a disk each write costs more than its space.
+        // Others may need the pool. On a disk alone, each write costs more than its space.
         self.keeps_copies =
-            !self.is_scarce() && (self.policy.uses_disk || self.regions.sectors.has_space_for_copies(job.evicted()));
+            !self.is_scarce() && (self.leases.is_empty() || self.regions.sectors.has_space_for_copies(job.evicted()));
         job.budget.storage = self.tier.memory_pages() + self.writeback.excess_pages();
     }
 }
