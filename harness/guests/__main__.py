@@ -34,7 +34,9 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as name, tempfile.NamedTemporaryFile(dir="/var/tmp") as disk:
         disk.truncate(_DISK_BYTES)
         flags = (*clock, "-drive", f"file={disk.name},format=raw,if=virtio")
-        with start_guest(script, Path(name), modules=_MODULES, cpus=cpus, memory_mib=MEMORY_MIB, qemu_flags=flags) as guest:
+        with start_guest(
+            script, Path(name), modules=_MODULES, cpus=cpus, memory_mib=MEMORY_MIB, qemu_flags=flags
+        ) as guest:
             return follow_guest(guest, GUEST_S_MAX)
 
 
