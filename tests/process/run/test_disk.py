@@ -79,8 +79,8 @@ def overwrite(file, content, offset=0):
 
 
 def limit_file_size(job):
-    """Writes beyond the first MiB of a file then fail."""
-    resource.prlimit(job.pid, resource.RLIMIT_FSIZE, (MIB, MIB))
+    """Writes beyond the first 4 MiB of a file then fail. The mailbox of a new process is a smaller file."""
+    resource.prlimit(job.pid, resource.RLIMIT_FSIZE, (4 * MIB, 4 * MIB))
 
 
 @pytest.mark.parametrize("hidden", [WITHOUT_PRIVILEGES, f"after-6.1,{WITHOUT_PRIVILEGES}"], ids=["move", "copy"])
