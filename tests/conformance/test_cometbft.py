@@ -66,8 +66,13 @@ class Members:
         self.tasks["rounds"] = asyncio.create_task(self._network.run())
         for number in range(4):
             self.start(number)
-        await until(lambda: all(cometbft.peer_count == 3 for cometbft in self.processes.values()))
+        await until(self._are_connected)
         return self
+
+    def _are_connected(self):
+        for task in self.tasks.values():
+            assert not task.done(), task.result()
+        return all(cometbft.peer_count == 3 for cometbft in self.processes.values())
 
     async def __aexit__(self, *_):
         for name in list(self.tasks):

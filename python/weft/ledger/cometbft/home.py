@@ -63,6 +63,15 @@ def peer_address(member: ChainMember) -> str:
     return f"{node_id(member)}@{join_address(host_and_port(member)[0], member.engine_port)}"
 
 
+def dialled_by(chain: Chain, own: ChainMember) -> list[ChainMember]:
+    """Of each two members, only one dials.
+
+    CometBFT removes a failed connection by its peer's id. If two members dial each other at once, one can so forget the
+    connection that stays open, and the other then refuses every new one as a duplicate.
+    """
+    return [member for member in chain.members if member.key > own.key]
+
+
 def listen_host(member: ChainMember) -> str:
     """A member on loopback listens only there. Go takes 0.0.0.0 for all addresses of both families."""
     host = host_and_port(member)[0]
@@ -76,7 +85,7 @@ def write_home(home: Path, chain: Chain, own: ChainMember, key: SigningKey) -> N
     settings = _SETTINGS | {
         "moniker": node_id(own),
         "p2p.laddr": f"tcp://{join_address(listen_host(own), own.engine_port)}",
-        "p2p.persistent_peers": ",".join(peer_address(member) for member in chain.members if member != own),
+        "p2p.persistent_peers": ",".join(peer_address(member) for member in dialled_by(chain, own)),
     }
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(home / "config/config.toml", "".join(lines).encode())

@@ -11,7 +11,7 @@ from typing import Final
 
 from weft.ledger.cometbft import rpc
 from weft.ledger.cometbft.abci import AbciService
-from weft.ledger.cometbft.home import ABCI_SOCKET, RPC_SOCKET, node_id, peer_address
+from weft.ledger.cometbft.home import ABCI_SOCKET, RPC_SOCKET, dialled_by, node_id, peer_address
 from weft.ledger.cometbft.interface import Application
 from weft.model.chain import Chain, ChainMember
 from weft.model.errors import Failed
@@ -38,6 +38,7 @@ class CometBftProcess:
         self.peer_count = 0
         self._program, self._home, self._log = program, home, log
         self._others = [member for member in chain.members if member != own]
+        self._dialled = dialled_by(chain, own)
         self._near_home = str(home)
         self._connections: set[asyncio.Task[None]] = set()
 
@@ -137,7 +138,7 @@ class CometBftProcess:
             network = await rpc.call(path, "net_info", rpc.Network)
             connected = set() if network is None else network.peer_ids
             self.peer_count = len(connected)
-            missing = [peer_address(member) for member in self._others if node_id(member) not in connected]
+            missing = [peer_address(member) for member in self._dialled if node_id(member) not in connected]
             if network is not None and missing:
                 await rpc.call(
                     path, "dial_peers", object, peers=missing, persistent=False, unconditional=False, private=False
