@@ -11,6 +11,7 @@ use libc::size_t;
 use tikv_jemalloc_sys as jemalloc;
 use weft_sys::memory::PAGE_BYTES;
 
+use crate::interpose::mapped_blocks::{self, MappedBlock};
 use crate::interpose::{altered_blocks, program_heap};
 use crate::next_function::MALLOC_USABLE_SIZE;
 use crate::runtime::other_allocator::{self, Allocator};
@@ -27,13 +28,16 @@ enum Heap {
     /// That of this library's threads.
     Own,
     Program,
+    Mapped(MappedBlock),
     Other(&'static Allocator),
     /// The one that a program without `weft run` has.
     CLibrary,
 }
 
 impl Heap {
-    fn of(at: *mut c_void) -> Self {
+    /// # Safety
+    /// It is allocated.
+    unsafe fn of(at: *mut c_void) -> Self {
         if own_heap::has(at.cast()) {
             Self::Own
         } else if let Some(other) = other_allocator::next() {
@@ -41,7 +45,8 @@ impl Heap {
         } else if program_heap::has(at.cast()) {
             Self::Program
         } else {
-            Self::CLibrary
+            // SAFETY: the caller's promise.
+            unsafe { MappedBlock::at(at) }.map_or(Self::CLibrary, Self::Mapped)
         }
     }
 }
@@ -55,6 +60,12 @@ fn allocate(own: impl FnOnce() -> *mut u8, program: impl FnOnce(Option<&Allocato
         None => in_heap(|| program(None)),
         other => program(other),
     })
+}
+
+/// A block with its own mapping, if it is that large and the program has no allocator of its own.
+#[inline]
+fn allocate_mapped(size: usize, size_min: usize) -> Option<*mut c_void> {
+    (size >= size_min && other_allocator::next().is_none()).then(|| MappedBlock::allocate(size))?
 }
 
 /// Makes a call that allocates from the program's heap.
@@ -78,6 +89,9 @@ fn or_no_memory(found: *mut c_void) -> *mut c_void {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn malloc(size: size_t) -> *mut c_void {
+    if let Some(block) = allocate_mapped(size, mapped_blocks::NEW_BYTES_MIN) {
+        return block;
+    }
     allocate(
         || own_heap::allocate(1, size),
         // SAFETY: any size is valid.
@@ -87,6 +101,9 @@ unsafe extern "C" fn malloc(size: size_t) -> *mut c_void {
 
 #[unsafe(no_mangle)]
 extern "C" fn calloc(count: size_t, each: size_t) -> *mut c_void {
+    if let Some(block) = allocate_mapped(count.saturating_mul(each), mapped_blocks::NEW_BYTES_MIN) {
+        return block;
+    }
     allocate(
         || own_heap::allocate_zeros(count.saturating_mul(each)),
         // SAFETY: any size is valid.
@@ -104,8 +121,11 @@ unsafe extern "C" fn realloc(at: *mut c_void, size: size_t) -> *mut c_void {
     let moved = unsafe {
         match Heap::of(at) {
             Heap::Own => own_heap::reallocate(at.cast(), size).cast(),
-            Heap::Program if altered_blocks::find(at).is_none() => in_heap(|| jemalloc::realloc(at, size)),
-            Heap::Program => reallocate_altered(at, size),
+            Heap::Program => reallocate_in_heap(at, size),
+            Heap::Mapped(block) => {
+                let resized = (size >= mapped_blocks::GROWN_BYTES_MIN).then(|| block.resize(size));
+                resized.flatten().unwrap_or_else(|| copy_and_free(at, block.usable_bytes(), size))
+            }
             Heap::Other(other) => (other.realloc)(at, size),
             Heap::CLibrary => __libc_realloc(at, size),
         }
@@ -113,17 +133,33 @@ unsafe extern "C" fn realloc(at: *mut c_void, size: size_t) -> *mut c_void {
     if size == 0 { moved } else { or_no_memory(moved) }
 }
 
-/// jemalloc would put pages of an [altered block](altered_blocks) to other uses, so that is only freed whole.
-unsafe fn reallocate_altered(at: *mut c_void, size: size_t) -> *mut c_void {
+unsafe fn reallocate_in_heap(at: *mut c_void, size: size_t) -> *mut c_void {
     // SAFETY: the caller's promise, as for `realloc`.
     unsafe {
-        let len = jemalloc::malloc_usable_size(at);
-        if (1..=len).contains(&size) {
-            return at;
+        // jemalloc would put pages of an altered block to other uses, so that is only freed whole.
+        let is_altered = altered_blocks::find(at).is_some();
+        if is_altered || size >= mapped_blocks::GROWN_BYTES_MIN {
+            let len = jemalloc::malloc_usable_size(at);
+            if size > len || size == 0 {
+                return copy_and_free(at, len, size);
+            } else if is_altered {
+                return at;
+            }
         }
-        let moved = if size == 0 { null_mut() } else { malloc(size) };
+        in_heap(|| jemalloc::realloc(at, size))
+    }
+}
+
+/// As `realloc`, for a block of `len` bytes.
+unsafe fn copy_and_free(at: *mut c_void, len: usize, size: size_t) -> *mut c_void {
+    // SAFETY: the caller's promise, as for `realloc`.
+    unsafe {
+        let moved = match size {
+            0 => null_mut(),
+            _ => allocate_mapped(size, mapped_blocks::GROWN_BYTES_MIN).unwrap_or_else(|| malloc(size)),
+        };
         if !moved.is_null() {
-            moved.copy_from_nonoverlapping(at, len);
+            moved.copy_from_nonoverlapping(at, len.min(size));
         }
         if size == 0 || !moved.is_null() {
             free(at);
@@ -156,6 +192,7 @@ unsafe extern "C" fn free(at: *mut c_void) {
                     heap_locks::inside(|| jemalloc::free(at));
                 }
             }
+            Heap::Mapped(block) => block.free(),
             Heap::Other(other) => (other.free)(at),
             Heap::CLibrary => __libc_free(at),
         }
@@ -216,15 +253,16 @@ unsafe extern "C" fn malloc_usable_size(at: *mut c_void) -> size_t {
     if at.is_null() {
         return 0;
     }
-    match Heap::of(at) {
-        // The caller may use no more than it asked for.
-        Heap::Own => 0,
-        // SAFETY: the caller's promise: it is allocated.
-        Heap::Program => unsafe { jemalloc::malloc_usable_size(at) },
-        // SAFETY: as above.
-        Heap::Other(other) => unsafe { (other.usable_size)(at) },
-        // SAFETY: as above.
-        Heap::CLibrary => unsafe { MALLOC_USABLE_SIZE.get()(at) },
+    // SAFETY: the caller's promise: it is allocated.
+    unsafe {
+        match Heap::of(at) {
+            // The caller may use no more than it asked for.
+            Heap::Own => 0,
+            Heap::Program => jemalloc::malloc_usable_size(at),
+            Heap::Mapped(block) => block.usable_bytes(),
+            Heap::Other(other) => (other.usable_size)(at),
+            Heap::CLibrary => MALLOC_USABLE_SIZE.get()(at),
+        }
     }
 }
 

@@ -7,6 +7,7 @@ pub mod deep_binding;
 pub mod file_calls;
 pub mod library_search;
 pub mod locale_calls;
+mod mapped_blocks;
 pub mod mapping_calls;
 pub mod memory_file_calls;
 #[cfg(target_arch = "x86_64")]
