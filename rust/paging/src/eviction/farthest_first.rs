@@ -16,6 +16,8 @@
 //!   it has just passed is still far ahead of the one behind it, and is evicted.
 //! * What if a read-only scan evicts dirty blocks ahead of it? Once it has refetched half of the capacity, it will probably
 //!   reach them, so each costs a write and a read. The clean blocks that it has just passed are evicted instead.
+//! * What if the blocks are a heap? Filling a new array looks like a scan, but ends with that array, and what lies beyond it may be
+//!   the next to be used. So there, a scan counts only once it has refetched some blocks.
 
 use super::EvictionPolicy;
 use super::arrival_order::Arrivals;
@@ -28,6 +30,8 @@ use super::scan_detection::{Scan, Scans};
 const FAR_PART: usize = 4;
 /// This part of the blocks that are here stays behind a long scan, for a program that looks back.
 const BEHIND_PART: usize = 50;
+/// In a heap, a scan counts once it has refetched this part of them.
+const HEAP_SCAN_PART: usize = 50;
 
 /// Evicts what the scans reach last, and without one, what arrived first.
 #[derive(Debug)]
@@ -39,6 +43,7 @@ pub struct FarthestFirst {
     /// Blocks of which pages arrived after the first.
     in_use: BlockSet,
     refaults: Refaults,
+    is_heap: bool,
 }
 
 impl FarthestFirst {
@@ -50,7 +55,13 @@ impl FarthestFirst {
             passing: BlockSet::default(),
             in_use: BlockSet::default(),
             refaults: Refaults::new(),
+            is_heap: false,
         }
+    }
+
+    /// For an address space of `blocks` blocks, in which a block that arrives for the first time is new memory.
+    pub fn for_heap(blocks: u64) -> Self {
+        Self { is_heap: true, ..Self::new(blocks) }
     }
 
     /// Forgets a block that was freed or unmapped.
@@ -82,9 +93,10 @@ impl FarthestFirst {
             let is_loop = scan.previous.refetched as usize > capacity / 2;
             (!(is_loop && scan.reached_before(block))).then_some(block)
         };
-        let leaders = self.scans.active().filter(|scan| self.scans.is_followed(*scan));
+        let counts = |scan: &Scan| !self.is_heap || scan.repeated as usize * HEAP_SCAN_PART >= capacity;
+        let leaders = self.scans.active().filter(counts).filter(|scan| self.scans.is_followed(*scan));
         let mut long = self.scans.active().filter(|scan| scan.repeated as usize > capacity);
-        self.farthest(self.scans.active().filter_map(at_end))
+        self.farthest(self.scans.active().filter(counts).filter_map(at_end))
             .or_else(|| self.farthest(leaders.filter_map(|scan| self.just_passed(scan))))
             .or_else(|| long.find_map(|scan| self.just_passed(scan)))
     }
@@ -297,6 +309,13 @@ mod tests {
             evicted.len() == 50 && evicted.iter().all(|block| (column..column + 100).contains(block)),
             "{evicted:?}"
         );
+    }
+
+    #[test]
+    fn filling_an_array_in_a_heap_evicts_the_oldest_blocks_and_not_the_last_array() {
+        let mut policy = FarthestFirst::for_heap(u64::from(BLOCKS));
+        (2000..2500).chain(3000..3500).chain(0..100).for_each(|block| policy.arrived(block));
+        assert!((2000..2100).all(|block| policy.next() == Some(block)));
     }
 
     #[test]
