@@ -35,9 +35,15 @@ use crate::removal::{Pages, Remover, Source, Taken};
 use crate::ring_buffers::RingBuffers;
 use weft_paging::page_bits::{bits_between, bits_of, bridged, runs_of, where_possible};
 
+/// The size of a pipe that has not been enlarged.
+const READ_BYTES: usize = 16 * PAGE;
+const CLOSED_PIPE: &str = "the held pages are in the pipe: did the program close files that it did not open?";
+
 /// Removes pages of this process by copying.
 pub struct Copier {
     memory: Arc<OwnMemory>,
+    /// Whether a system call fails on a missing page. Only then may a pipe read pages that the program could have dropped.
+    calls_never_wait: bool,
     rings: Arc<Mutex<RingBuffers>>,
     /// `None` for memory that a child inherits, because a reference does not protect the child's page.
     kept: Option<Arc<Mutex<KeptPages>>>,
@@ -49,6 +55,8 @@ pub struct Copier {
 struct State {
     /// Made at the first eviction, because the kernel limits the size of all pipes of a user.
     pipe: Option<HeldPages>,
+    /// Reads pages with one copy, where `/proc/self/mem` makes two.
+    reader: Option<HeldPages>,
     held: Pages,
 }
 
@@ -59,21 +67,28 @@ impl Copier {
     /// That fails.
     pub fn new() -> io::Result<Self> {
         let (memory, rings) = (Arc::new(OwnMemory::open()?), Arc::new(Mutex::new(RingBuffers::new())));
-        Ok(Self { memory, rings, kept: Some(Arc::default()), state: reclaim::probe().map(|()| Mutex::default()) })
+        let state = reclaim::probe().map(|()| Mutex::default());
+        Ok(Self { memory, calls_never_wait: false, rings, kept: Some(Arc::default()), state })
     }
 
     /// For memory that children inherit. The caller blocks forks and `mprotect` during an eviction.
     ///
     /// # Errors
     /// As for [`new`](Self::new).
-    pub fn for_inherited_memory() -> io::Result<Self> {
-        Ok(Self { kept: None, ..Self::new()? })
+    pub fn for_inherited_memory(calls_never_wait: bool) -> io::Result<Self> {
+        Ok(Self { kept: None, calls_never_wait, ..Self::new()? })
     }
 
     /// One for another thread.
     pub fn sibling(&self) -> Self {
         let state = self.state.as_ref().map(|_| Mutex::default()).map_err(String::clone);
-        Self { memory: Arc::clone(&self.memory), rings: Arc::clone(&self.rings), kept: self.kept.clone(), state }
+        Self {
+            memory: Arc::clone(&self.memory),
+            rings: Arc::clone(&self.rings),
+            kept: self.kept.clone(),
+            state,
+            ..*self
+        }
     }
 
     /// Marks clean pages as dirty again: the kernel could otherwise free them at any time. Returns those that must be kept instead.
@@ -98,10 +113,24 @@ impl Copier {
         to_keep
     }
 
+    /// Copies the pages that are mapped now. Returns whether all could be read.
+    fn read(&self, reader: Option<&HeldPages>, pages: Span, into: &mut [u8]) -> bool {
+        let mut done = 0;
+        while let Some(reader) = reader.filter(|_| done < into.len())
+            && let len @ 1.. =
+                reader.hold(pages.part(done, READ_BYTES.min(into.len() - done)).expect("it is in the span"))
+        {
+            reader.release(&mut [IoSliceMut::new(&mut into[done..][..len])]).expect(CLOSED_PIPE);
+            done += len;
+        }
+        // Only that can read a page without permissions.
+        done == into.len() || self.memory.read(pages.base() as u64 + done as u64, &mut into[done..]).is_ok()
+    }
+
     /// Step 3, for those of the `held` pages that are `evicting`. Returns `false` if they are not at their addresses any more.
     fn copy_and_release(
         &self,
-        pipe: &HeldPages,
+        (pipe, reader): (&HeldPages, Option<&HeldPages>),
         held: Pages,
         evicting: u64,
         to_keep: u64,
@@ -113,7 +142,7 @@ impl Copier {
         let (content, _) = unsafe { std::slice::from_raw_parts_mut(slot.base(), slot.len()) }.as_chunks_mut::<PAGE>();
         let read = where_possible(evicting, |index, count| {
             let into = content[index as usize..][..count as usize].as_flattened_mut();
-            self.memory.read(held.span(index, count).base() as u64, into).is_ok()
+            self.read(reader, held.span(index, count), into)
         });
         let has_moved = (source.has_moved)();
         let unread = if has_moved { evicting } else { evicting & !read };
@@ -123,8 +152,7 @@ impl Copier {
                 continue;
             }
             let into = if unread >> index & 1 == 1 { &mut content[index as usize] } else { &mut [0; PAGE] };
-            pipe.release(&mut [IoSliceMut::new(into)])
-                .expect("the held pages are in the pipe: did the program close files that it did not open?");
+            pipe.release(&mut [IoSliceMut::new(into)]).expect(CLOSED_PIPE);
         }
         pipe.clear();
         !has_moved
@@ -154,9 +182,10 @@ fn with_gaps(pages: Pages, source: Source<'_>) -> Pages {
 impl Remover for Copier {
     fn prepare(&self, pages: Pages, pagemap: &Pagemap) {
         let Ok(state) = &self.state else { return };
-        let State { pipe, held } = &mut *state.lock_unpoisoned();
+        let State { pipe, reader, held } = &mut *state.lock_unpoisoned();
         if pipe.is_none() {
             *pipe = HeldPages::new(BLOCK_PAGES as usize * PAGE).ok();
+            *reader = self.calls_never_wait.then(|| HeldPages::new(READ_BYTES).ok()).flatten();
         }
         let Some(pipe) = pipe else { return };
         if std::mem::replace(held, pages.with(0)).bits != 0 {
@@ -174,7 +203,7 @@ impl Remover for Copier {
 
     fn take(&self, pages: Pages, slot: Span, source: Source<'_>) -> io::Result<Taken> {
         let state = self.state.as_ref().map_err(|cause| io::Error::other(cause.clone()))?;
-        let State { pipe, held } = &mut *state.lock_unpoisoned();
+        let State { pipe, reader, held } = &mut *state.lock_unpoisoned();
         let pipe = pipe.as_ref().ok_or_else(|| io::Error::other("no pipe can be opened; raise `ulimit -n`"))?;
         let is_ready = held.base == pages.base;
         let prepared = pages.with(if is_ready { held.bits & pages.bits } else { 0 });
@@ -191,7 +220,7 @@ impl Remover for Copier {
 
         // From here on there is no way back: a clean page may be gone at any time.
         let mut gone = 0;
-        if self.copy_and_release(pipe, held, evicting.bits, to_keep, slot, source) {
+        if self.copy_and_release((pipe, reader.as_ref()), held, evicting.bits, to_keep, slot, source) {
             evicting.with(bridged(evicting.bits, gaps)).spans().for_each(|span| drop(span.reclaim()));
             // Step 5 finds the pages that this misses.
             gone = evicting.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);

@@ -94,6 +94,8 @@ pub struct Link {
     pub method: Method,
     pub membership: Membership,
     pub is_paging: bool,
+    /// Whether its system calls are known to fail on a missing page, instead of waiting for it.
+    pub calls_never_wait: bool,
 }
 
 impl Link {
@@ -164,9 +166,10 @@ impl Link {
             rustix::stdio::dup2_stderr(next()?)?;
             [&PAGEMAP, &MEMORY].into_iter().zip(files).for_each(|(granted, file)| granted.set(file));
         }
+        let calls_never_wait = opened.as_ref().is_some_and(|uffd| !uffd.kernel_faults());
         let reports_forks = opened.is_some_and(|uffd| uffd.features().has(Features::EVENT_FORK));
         let membership = known.unwrap_or(Membership { space, reports_forks });
-        Ok(Self { lifeline, connection, uffd, method, membership, is_paging })
+        Ok(Self { lifeline, connection, uffd, method, membership, is_paging, calls_never_wait })
     }
 }
 

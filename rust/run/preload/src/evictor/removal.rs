@@ -45,7 +45,8 @@ impl Drop for Remover<'_> {
 
 impl<'a> Remover<'a> {
     pub fn new(link: &'a Link) -> Self {
-        let copiers = (link.method != Method::Move).then(Copier::for_inherited_memory).into_iter().flatten().collect();
+        let copier = (link.method != Method::Move).then(|| Copier::for_inherited_memory(link.calls_never_wait));
+        let copiers = copier.into_iter().flatten().collect();
         let (prepared, evictors, threads) = Default::default();
         Self { link, pagemap: Pagemap::open().ok(), copiers, prepared, staged: 0, evictors, threads }
     }
