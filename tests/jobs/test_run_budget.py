@@ -4,10 +4,10 @@ import pytest
 
 from weft.dataplane import MachineMemory
 from weft.jobs.sizes import Sizes
-from weft.jobs.supervision.budget import Overflow, plan_budget, with_hysteresis
+from weft.jobs.supervision.budget import Overflow, plan_budget, plan_growth, with_hysteresis
 from weft.jobs.supervision.budget_keeper import BudgetKeeper
 from weft.jobs.supervision.pager_channel import count_shards
-from weft.jobs.supervision.use import ConnectedProcess, Use
+from weft.jobs.supervision.use import Use
 
 MIB = 1 << 20
 
@@ -33,24 +33,30 @@ def test_budget_follows_the_cgroup_and_is_stable_during_eviction() -> None:
 
 @pytest.mark.parametrize(
     ("current", "planned", "result"),
-    [(640, 637, 640), (640, 630, 630), (640, 650, 640), (640, 660, 660), (799, 800, 800)],
+    [(640, 639, 640), (640, 638, 638), (640, 643, 640), (640, 644, 644), (799, 800, 800)],
 )
 def test_small_changes_are_ignored(current: int, planned: int, result: int) -> None:
     assert with_hysteresis(current * MIB, planned * MIB, 800 * MIB) == result * MIB
 
 
-@pytest.mark.parametrize(("may_grow", "expected"), [(True, [[], [952], [], [800]]), (False, [[], [], [], []])])
-def test_lone_process_that_thrashes_gets_the_rest_of_its_cgroup(monkeypatch, may_grow, expected):
-    memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=200 * MIB)
+@pytest.mark.parametrize(
+    ("may_grow", "expected"), [(True, [[(800, 952)], [], [(770, 770)]]), (False, [[], [], [(770, 770)]])]
+)
+def test_lone_job_may_get_the_rest_of_its_cgroup(monkeypatch, may_grow, expected):
     monkeypatch.setattr("weft.jobs.supervision.budget_keeper.measure_memory", lambda: memory)
     sent = []
     sizes = Sizes(local_bytes=800 * MIB, remote_bytes=0, replicas=1, may_grow=may_grow)
-    keeper = BudgetKeeper(sizes, Use, lambda _, it: sent[-1].append(it["size_bytes"] // MIB))
-    for is_thrashing, count in (False, 1), (True, 1), (False, 1), (True, 2):
+    keeper = BudgetKeeper(sizes, Use, lambda _, it: sent[-1].append(tuple(size // MIB for size in it.values())))
+    for here, available in (800, 200), (950, 50), (800, 18):
         sent.append([])
-        processes = (ConnectedProcess(1, MIB),) * count
-        keeper.note(Use(is_paging=True, is_thrashing=is_thrashing, here_bytes=800 * MIB, processes=processes))
+        memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=available * MIB)
+        keeper.note(Use(is_paging=True, here_bytes=here * MIB))
     assert sent == expected
+
+
+def test_growth_leaves_room_for_much_mapped_code():
+    memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=200 * MIB)
+    assert [plan_growth(800 * MIB, mapped * MIB, memory) // MIB for mapped in (0, 32, 132)] == [952, 952, 902]
 
 
 @pytest.mark.parametrize(("available", "expected"), [(900, [850, 950, 1150, 900, 800]), (128, [850, 880, 800])])
@@ -59,7 +65,7 @@ def test_job_without_remote_memory_gets_space_as_its_pages_return(monkeypatch, a
     monkeypatch.setattr("weft.jobs.supervision.budget_keeper.measure_memory", lambda: memory)
     sent = []
     sizes = Sizes(local_bytes=800 * MIB, remote_bytes=0, replicas=1)
-    keeper = BudgetKeeper(sizes, Use, lambda _, it: sent.append(it["size_bytes"] // MIB))
+    keeper = BudgetKeeper(sizes, Use, lambda _, it: sent.append(it["most_bytes"] // MIB))
     for stranded, restored in (700, 900), (750, 900), (750, 1000), (750, 2000), (500, 2000), (400, 2000), (700, 3000):
         keeper.note(
             Use(is_paging=True, here_bytes=800 * MIB, stranded_bytes=stranded * MIB, restored_pages=restored * 256)

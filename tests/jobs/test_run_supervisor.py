@@ -22,7 +22,7 @@ def test_released_region_frees_remote_memory_but_not_its_number() -> None:
 
 def test_paged_job_gets_its_budget_warnings_and_one_summary() -> None:
     job = play("paging")
-    assert 46 * MIB < json.loads(job.stdout)["local"]["size_bytes"] <= 48 * MIB
+    assert 46 * MIB < json.loads(job.stdout)["local"]["most_bytes"] <= 48 * MIB
     warning, summary, installs, advice = job.stderr.splitlines()
     assert "faults took 0 install calls" in installs
     assert warning.startswith("weft: the local memory limit is exceeded: all {are} full. If this machine")
@@ -33,7 +33,7 @@ def test_paged_job_gets_its_budget_warnings_and_one_summary() -> None:
 
 def test_unconnected_process_lowers_the_budget() -> None:
     job = play("unconnected", sys.executable, "-c", "import time; held = b'x' * (48 << 20); time.sleep(60)")
-    assert json.loads(job.stdout)["local"]["size_bytes"] < 64 * MIB
+    assert json.loads(job.stdout)["local"]["most_bytes"] < 64 * MIB
 
 
 def test_failed_pager_kills_the_job() -> None:

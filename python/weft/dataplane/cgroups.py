@@ -20,6 +20,10 @@ class Cgroup(NamedTuple):
         total_bytes = _machine_bytes() if limit_bytes is None else min(limit_bytes, _machine_bytes())
         return MachineMemory(total_bytes=total_bytes, available_bytes=max(0, total_bytes - used_bytes))
 
+    def measure_mapped_files(self) -> int:
+        """The bytes of its cached files that processes map, such as their code."""
+        return _native.measure_mapped_files(self.folder, self.is_version_2)
+
 
 def find_cgroups(root: Path = Path("/")) -> list[Cgroup]:
     """This process's cgroup of each version, followed by its ancestors, as far as they are visible."""

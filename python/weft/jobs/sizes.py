@@ -36,7 +36,7 @@ class Sizes(Struct, frozen=True, kw_only=True):
     is_default: bool = False
     """Whether the user gave no `--local`. The job then shares its cgroup with others."""
     may_grow: bool = False
-    """Whether a job that thrashes may take what its cgroup has beyond `local_bytes`."""
+    """Whether the job may take what its cgroup has beyond `local_bytes`."""
 
     @property
     def has_lenders(self) -> bool:
@@ -48,7 +48,8 @@ class Sizes(Struct, frozen=True, kw_only=True):
         replicas = f" for each of {self.replicas} replicas" if self.replicas > 1 else ""
         size = format_size(self.remote_bytes)
         remote = size if self.is_remote_limited else f"the whole pool, now {size}"
-        return f"--local is {format_size(self.local_bytes)}, and --remote is {remote}{replicas}"
+        growth = " and what else its cgroup has free" if self.may_grow else ""
+        return f"--local is {format_size(self.local_bytes)}{growth}, and --remote is {remote}{replicas}"
 
 
 def footprint_bytes(local_bytes: int) -> int:

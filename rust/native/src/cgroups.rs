@@ -18,3 +18,9 @@ pub fn measure_cgroup(folder: PathBuf, is_version_2: bool) -> (Option<u64>, u64)
     let cgroup = Cgroup { folder, is_version_2 };
     (cgroup.limit(), cgroup.used())
 }
+
+/// The bytes of cached files in a cgroup that processes map.
+#[pyfunction]
+pub fn measure_mapped_files(folder: PathBuf, is_version_2: bool) -> u64 {
+    Cgroup { folder, is_version_2 }.mapped()
+}

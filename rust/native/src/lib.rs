@@ -59,7 +59,7 @@ mod _native {
         bounce_connection::BounceConnection,
         buffer::find_memory_by,
         cache::{CacheClient, block_checksum},
-        cgroups::{measure_cgroup, memory_cgroups},
+        cgroups::{measure_cgroup, measure_mapped_files, memory_cgroups},
         endpoint::Endpoint,
         executable::{find_preload_obstacle, is_go_executable},
         fail_at_exit,

@@ -23,17 +23,21 @@ struct Names {
     usage: &'static str,
     /// What `memory.stat` calls the memory that the kernel takes back before it kills: cached files, mostly.
     reclaimable: &'static [&'static str],
+    /// What it calls the cached files that processes map.
+    mapped: &'static str,
 }
 
 const VERSION_1: Names = Names {
     limits: &["memory.limit_in_bytes"],
     usage: "memory.usage_in_bytes",
     reclaimable: &["total_inactive_file", "total_active_file"],
+    mapped: "total_mapped_file",
 };
 const VERSION_2: Names = Names {
     limits: &["memory.max", "memory.high"],
     usage: "memory.current",
     reclaimable: &["inactive_file", "active_file", "slab_reclaimable"],
+    mapped: "file_mapped",
 };
 
 /// The memory cgroups of this process according to the files below `root`, each followed by its ancestors.
@@ -79,6 +83,11 @@ impl Cgroup {
         let statistics = self.read("memory.stat");
         let reclaimable: u64 = self.names().reclaimable.iter().filter_map(|name| number_in(&statistics, name)).sum();
         self.number(self.names().usage).saturating_sub(reclaimable + self.kernel_caches())
+    }
+
+    /// The part of its cached files that processes map, such as their code.
+    pub fn mapped(&self) -> u64 {
+        number_in(&self.read("memory.stat"), self.names().mapped).unwrap_or(0)
     }
 
     /// Version 1 has only the sum of a cgroup's kernel memory. Version 2 has no such file.

@@ -14,9 +14,11 @@ _FLOOR_PART: Final = 8
 # The margin holds the program's file pages, and what it allocates before the next measurement.
 _MARGIN_BYTES_MIN: Final = 16 * MIB
 _MARGIN_BYTES_MAX: Final = 512 * MIB
-_MARGIN_PART: Final = 32
+_MARGIN_PART: Final = 64
+# So many mapped file pages fit in the margin. About half of the others are in use too.
+_MAPPED_BYTES_IN_MARGIN: Final = 32 * MIB
 # The smallest change stays well below the margin.
-_STEP_PART: Final = 128
+_STEP_PART: Final = 512
 _STEP_BYTES_MAX: Final = 64 * MIB
 _RAISING_STEPS: Final = 3
 # The pager leaves an eighth of its budget to the pages in use even if memory is short, so that must stay small.
@@ -26,6 +28,11 @@ _OVERFLOW_TIMES_MAX: Final = 3
 def spare_bytes(memory: MachineMemory) -> int:
     """What the cgroup or machine has available beyond its margin. Negative if it is about to run out."""
     return memory.available_bytes - min(_MARGIN_BYTES_MIN + memory.total_bytes // _MARGIN_PART, _MARGIN_BYTES_MAX)
+
+
+def plan_growth(held_bytes: int, mapped_bytes: int, memory: MachineMemory) -> int:
+    """The budget of a job that may fill its cgroup, which also caches `mapped_bytes` of code and other mapped files."""
+    return held_bytes + spare_bytes(memory) - max(0, mapped_bytes - _MAPPED_BYTES_IN_MARGIN) // 2
 
 
 def plan_budget(local_bytes: int, unpaged_bytes: int, held_bytes: int, memory: MachineMemory) -> int:

@@ -8,10 +8,18 @@ from typing import Final
 
 from weft.client.regions.region_of_other_process import Say
 from weft.dataplane import MachineMemory, measure_memory
+from weft.dataplane.cgroups import find_limiting_cgroups
 from weft.jobs.process_memory import measure_process, proportional_bytes
 from weft.jobs.process_tree import descendants
 from weft.jobs.sizes import Sizes
-from weft.jobs.supervision.budget import UNPAGED_ALLOWANCE_BYTES, Overflow, plan_budget, spare_bytes, with_hysteresis
+from weft.jobs.supervision.budget import (
+    UNPAGED_ALLOWANCE_BYTES,
+    Overflow,
+    plan_budget,
+    plan_growth,
+    spare_bytes,
+    with_hysteresis,
+)
 from weft.jobs.supervision.sharing import PAUSE_S, Sharing
 from weft.jobs.supervision.use import Use
 
@@ -28,8 +36,11 @@ class BudgetKeeper:
     """The budget of the processes below this one. `use` returns the pager's current report."""
 
     def __init__(self, sizes: Sizes, use: Callable[[], Use], send: Say) -> None:
-        self._budget_bytes = sizes.local_bytes
-        self._may_grow, self._has_grown = sizes.may_grow, False
+        self._least_bytes = self._most_bytes = sizes.local_bytes
+        """The range from which the pager chooses (`rust/run/server/src/pager/headroom.rs`)."""
+        self._may_grow = sizes.may_grow
+        self._cgroups = find_limiting_cgroups()[:1] if sizes.may_grow else []
+        self._mapped_bytes = 0
         self._sharing = Sharing(sizes)
         self._overflow = Overflow(sizes.local_bytes)
         self._connected_bytes = 0
@@ -47,7 +58,7 @@ class BudgetKeeper:
     def join_cgroup(self) -> None:
         """Get the job's share of its cgroup. Call this before the program starts."""
         self._sharing.join()
-        if not self._sharing.is_alone:
+        if self._may_grow or not self._sharing.is_alone:
             self._adjust(0, measure_memory())
 
     def leave_cgroup(self) -> None:
@@ -58,15 +69,8 @@ class BudgetKeeper:
     def note(self, use: Use) -> None:
         """Adjust the budget to a report that has just arrived, so that it matches the available memory."""
         if use.is_paging:
-            memory = measure_memory()
-            # Near the size of its working set, a tenth more memory spares a job many faults. Other jobs keep
-            # that tenth for bursts, such as copies on write.
-            if self._may_grow and use.is_thrashing and len(use.processes) == 1:
-                self._has_grown = True
-            elif len(use.processes) != 1:
-                self._has_grown = False
             self._overflow.note(use)
-            self._adjust(use.here_bytes, memory)
+            self._adjust(use.here_bytes, measure_memory())
 
     def watch_processes(self, has_ended: threading.Event) -> None:
         """Sample the memory that the pager does not report, until the job `has_ended`."""
@@ -100,11 +104,12 @@ class BudgetKeeper:
         use = self._use()
         connected = use.managed_bytes()
         self._measure_unconnected(use, [one for one in descendants(os.getpid()) if one not in connected])
+        self._mapped_bytes = sum(cgroup.measure_mapped_files() for cgroup in self._cgroups)
         if use.is_paging:
-            return self._budget_bytes - use.here_bytes
+            return self._most_bytes - use.here_bytes
         self._connected_bytes = sum(measure_process(one).private_bytes for one in connected)
         self._adjust(self._connected_bytes, measure_memory())
-        return self._budget_bytes - self._connected_bytes
+        return self._most_bytes - self._connected_bytes
 
     def _measure_unconnected(self, use: Use, processes: list[int]) -> None:
         before, sizes = self._unconnected, {one: measure_process(one).private_bytes for one in processes}
@@ -118,17 +123,17 @@ class BudgetKeeper:
 
     def _adjust(self, held_bytes: int, memory: MachineMemory, *, may_raise: bool = True) -> None:
         with self._lock:
-            self._overflow.local_bytes = self._sharing.limit_bytes
-            local_bytes = (
-                memory.total_bytes if self._has_grown and self._sharing.is_alone else self._sharing.limit_bytes
-            )
-            planned_bytes = plan_budget(
-                max(local_bytes, self._overflow.limit_bytes), self.unpaged_bytes, held_bytes, memory
-            )
-            next_bytes = with_hysteresis(self._budget_bytes, planned_bytes, local_bytes)
-            if next_bytes < self._budget_bytes or (may_raise and next_bytes > self._budget_bytes):
-                self._budget_bytes = next_bytes
-                self._send("local", {"size_bytes": next_bytes})
+            local_bytes = self._overflow.local_bytes = self._sharing.limit_bytes
+            planned_bytes = plan_budget(self._overflow.limit_bytes, self.unpaged_bytes, held_bytes, memory)
+            least_bytes = most_bytes = with_hysteresis(self._least_bytes, planned_bytes, local_bytes)
+            if self._may_grow and self._sharing.is_alone:
+                grown_bytes = plan_growth(held_bytes, self._mapped_bytes, memory)
+                most_bytes = max(least_bytes, with_hysteresis(self._most_bytes, grown_bytes, local_bytes))
+            if not may_raise:
+                least_bytes, most_bytes = min(least_bytes, self._least_bytes), min(most_bytes, self._most_bytes)
+            if (least_bytes, most_bytes) != (self._least_bytes, self._most_bytes):
+                self._least_bytes, self._most_bytes = least_bytes, most_bytes
+                self._send("local", {"least_bytes": least_bytes, "most_bytes": most_bytes})
 
 
 def _repeat(sample: Callable[[], int], pause_s_min: float, has_ended: threading.Event) -> None:

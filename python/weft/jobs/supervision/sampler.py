@@ -10,7 +10,7 @@ from weft.jobs.process_memory import Snapshot, measure_process
 from weft.jobs.process_tree import descendants
 
 _PAUSE_S: Final = 0.1
-_SAMPLE_PART: Final = 100
+_SAMPLE_PART: Final = 250
 """Sampling takes at most this part of a CPU. So does each diagnostic that is `paced`."""
 
 Diagnostic = Callable[[Snapshot], None]

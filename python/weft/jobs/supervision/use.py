@@ -14,7 +14,6 @@ class Use(Struct, frozen=True, kw_only=True):
     """The memory of the whole job. The figures are 0 until it `is_paging`."""
 
     is_paging: bool = False
-    is_thrashing: bool = False
     budget_bytes: int = 0
     here_bytes: int = 0
     """Managed resident pages and the compressed tier."""

@@ -23,8 +23,8 @@ mod hot_set;
 mod job;
 mod pages;
 mod readahead;
-mod refaults;
 mod removal;
+mod shadow;
 mod sharing;
 mod victims;
 
@@ -33,5 +33,4 @@ pub use budget::{Budget, Phase};
 pub use job::{Job, Load, SpaceId};
 pub use pages::Pages;
 pub use readahead::{Plan, ZEROED_PAGES_MAX};
-pub use refaults::Refaults;
 pub use removal::{Event, Removal, batch_of};

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use weft_paging::eviction::{EvictionPolicy, FarthestFirst};
 
 /// The blocks in 48 bits of address space.
-const BLOCKS: u64 = 1 << 30;
+pub const BLOCKS: u64 = 1 << 30;
 
 #[derive(Debug)]
 pub struct Victims {
@@ -28,7 +28,7 @@ impl Default for Victims {
     fn default() -> Self {
         let (arrivals, shared, unevictable) = Default::default();
         Self {
-            policy: FarthestFirst::new(BLOCKS),
+            policy: FarthestFirst::for_heap(BLOCKS),
             arrivals,
             shared,
             unevictable,

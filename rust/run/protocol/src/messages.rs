@@ -90,7 +90,7 @@ pub enum Order {
     Leave,
 }
 
-/// The response to a request that needs the eviction thread, if that is busy. The request may be repeated.
+/// The response to a request that must wait for the eviction thread. The request may be repeated.
 pub const DECLINED: u64 = u64::MAX;
 
 /// From a thread of the program to the pager, which responds with a number.
@@ -100,6 +100,8 @@ pub enum Request {
     Reserve { bytes: u64 },
     /// Page a new mapping, which `is_empty` unless it was moved there.
     Register { start: u64, end: u64, is_empty: bool },
+    /// A process with so many writable bytes is about to fork. [`DECLINED`] until there is memory for its child's copies.
+    WillFork { bytes: u64 },
     /// The announced fork has happened, or has failed.
     Forked,
     /// Page an older mapping, which may have content unless it `is_empty`. A series of these ends with one that `is_last`.

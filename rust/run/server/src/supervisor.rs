@@ -115,7 +115,6 @@ pub enum Excess {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Use {
     pub is_paging: bool,
-    pub is_thrashing: bool,
     pub budget_bytes: u64,
     /// What counts against that.
     pub here_bytes: u64,
@@ -170,9 +169,10 @@ pub enum Heard {
     /// The one record that comes with a descriptor.
     #[serde(skip)]
     Watchdog(OwnedFd),
-    /// The budget.
+    /// The range of the budget.
     Local {
-        size_bytes: u64,
+        least_bytes: u64,
+        most_bytes: u64,
     },
     /// Fetch all pages, and stop serving the processes.
     Leave {},

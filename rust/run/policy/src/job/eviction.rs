@@ -99,7 +99,14 @@ impl Job {
         self.space_mut(id).victims.retries +=
             usize::from(was_retried && self.charged() + 2 * self.budget.reserve() > self.budget.limit);
         self.evictions += victim.with(removed).count();
-        let (evictions, evicted_at) = (self.evictions, NonZeroU64::new(self.evictions));
+        let evicted_at = NonZeroU64::new(self.evictions);
+        let zeros = victim.with(removed).filter(|index| content[index].is_none());
+        for shadow in &mut self.shadows {
+            shadow.discard(id, zeros);
+            if is_dirty {
+                shadow.note_write(id, victim.block);
+            }
+        }
         let space = self.space(id);
         let returns = space.history.hot_set.note_eviction(space.block(victim.block).returns, self.evictions);
         self.update(id, victim.block, |block, slots| {
@@ -108,9 +115,6 @@ impl Job {
             victim.with(removed).indices().for_each(|index| block.set_slot(index, content[index], slots));
             block.resident &= !removed;
             (block.evicted_at, block.returns) = (evicted_at, returns);
-            if removed != 0 {
-                block.last_eviction = evictions;
-            }
             block.unevictable |= victim.bits & block.spared;
             block.spared |= victim.bits;
         });

@@ -69,11 +69,6 @@ impl Job {
     /// Records that pages were installed. If it `keeps_slots`, their next eviction needs no write unless they change.
     pub fn installed(&mut self, id: SpaceId, pages: Pages, keeps_slots: bool) {
         let now = self.pressure();
-        let block = self.space(id).block(pages.block);
-        let (count, distance) = (pages.and(block.evicted()).count(), self.evictions - block.last_eviction);
-        if count > 0 {
-            self.refaults.note(count, distance, self.evicted(), now.limit);
-        }
         let returns = self.space_mut(id).note_arrival(pages, now);
         self.adopt(id, pages, 0);
         self.update(id, pages.block, |block, slots| {

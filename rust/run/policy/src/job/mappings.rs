@@ -27,6 +27,12 @@ impl Job {
             if inherited.resident != 0 {
                 self.enqueue(child, block);
             }
+            for shadow in &mut self.shadows {
+                shadow.add_evicted(
+                    child,
+                    Pages { block, bits: shadow.block(parent, block).evicted & inherited.evicted() },
+                );
+            }
             self.update(child, block, |state, _| *state = inherited);
         }
         self.space_mut(child).wiped = self.space(parent).wiped.clone();
@@ -48,7 +54,13 @@ impl Job {
                 block.shared = block.shared & !pages.bits | pages.bits & shared;
             });
             self.enqueue(id, pages.block);
+            self.touch_shadows(id, pages.and(!shared));
         }
+    }
+
+    fn touch_shadows(&mut self, id: SpaceId, pages: Pages) {
+        let room = self.budget.limit.saturating_sub(self.budget.storage + self.budget.reserve());
+        self.shadows.iter_mut().for_each(|shadow| shadow.touch(id, pages, room));
     }
 
     /// Records that no other process maps these pages any more.
@@ -83,6 +95,7 @@ impl Job {
 
     fn discard(&mut self, id: SpaceId, range: Range<u64>) {
         for pages in self.used(id, range) {
+            self.shadows.iter_mut().for_each(|shadow| shadow.discard(id, pages));
             self.update(id, pages.block, |block, slots| {
                 block.resident &= !pages.bits;
                 block.clear_slots(pages, slots);
@@ -101,6 +114,8 @@ impl Job {
         for pages in self.used(id, from.clone()) {
             let source = self.space(id).block(pages.block);
             let (resident, shared, stored) = (source.resident, source.shared, source.slots());
+            let shadowed = self.shadows.each_ref().map(|shadow| shadow.block(id, pages.block));
+            self.shadows.iter_mut().for_each(|shadow| shadow.discard(id, pages));
             let moves: Vec<_> =
                 pages.indices().map(|index| (index, Pages::one(pages.page(index) - from.start + to))).collect();
             for part in moves.chunk_by(|one, next| one.1.block == next.1.block) {
@@ -112,6 +127,10 @@ impl Job {
                     }
                 });
                 self.adopt(id, part[0].1.with(moved(resident)), moved(shared));
+                for (shadow, before) in self.shadows.iter_mut().zip(shadowed) {
+                    shadow.touch(id, part[0].1.with(moved(before.resident)), self.budget.limit);
+                    shadow.add_evicted(id, part[0].1.with(moved(before.evicted)));
+                }
             }
         }
         self.discard(id, from);

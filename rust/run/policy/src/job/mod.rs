@@ -12,7 +12,7 @@ use weft_paging::slots::Slots;
 
 use crate::address_space::{AddressSpace, Block};
 use crate::budget::{Budget, Phase};
-use crate::refaults::Refaults;
+use crate::shadow::Shadow;
 use crate::sharing::Sharing;
 
 /// Names an address space. It is never reused.
@@ -26,8 +26,7 @@ pub struct Job {
     pub budget: Budget,
     /// The evicted content.
     pub slots: Slots,
-    /// What the pages that have returned show.
-    pub refaults: Refaults,
+    shadows: [Shadow; 2],
     phase: Phase,
     spaces: BTreeMap<SpaceId, AddressSpace>,
     sharing: Sharing,
@@ -45,7 +44,7 @@ impl Job {
         Self {
             budget: Budget { limit, storage: 0 },
             slots,
-            refaults: Refaults::default(),
+            shadows: [125, 150].map(Shadow::new),
             phase: Phase::Native,
             spaces,
             sharing,
@@ -94,6 +93,16 @@ impl Job {
         self.sharing.frames() + self.sum(|space| space.counts().resident - space.counts().shared)
     }
 
+    /// How much more they would take if every process wrote to its shared pages.
+    pub fn possible_copies(&self) -> u64 {
+        self.sum(|space| space.counts().shared) - self.sharing.frames()
+    }
+
+    /// Whether it must evict more than one fault has brought.
+    pub fn is_over_budget(&self) -> bool {
+        self.charged() > self.budget.enforced(self.unevictable()) + self.budget.window()
+    }
+
     /// The memory that the evicted pages would take. Where relatives share slots, or during a sweep, this is a lower bound.
     pub fn evicted(&self) -> u64 {
         let largest = self.spaces.values().map(|space| space.counts().evicted).max().unwrap_or(0);
@@ -104,6 +113,11 @@ impl Job {
     /// How many pages were ever evicted.
     pub fn evictions(&self) -> u64 {
         self.evictions
+    }
+
+    /// The pages that it would have fetched with a quarter more memory, and with a half more.
+    pub fn estimates(&self) -> [u64; 2] {
+        self.shadows.each_ref().map(|shadow| shadow.fetched)
     }
 
     /// What counts against the limit.

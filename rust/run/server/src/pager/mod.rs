@@ -4,6 +4,7 @@ mod events;
 mod eviction;
 mod faults;
 mod forks;
+mod headroom;
 mod installing;
 mod joining;
 mod leaving;
@@ -56,6 +57,7 @@ struct Pager {
     /// How many eviction threads may evict at once.
     evictors_max: usize,
     job: Job,
+    grant: headroom::Grant,
     processes: BTreeMap<SpaceId, Process>,
     newcomers: Vec<joining::Newcomer>,
     faults: faults::Faults,
@@ -90,9 +92,11 @@ pub fn serve(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> i
         pager.wait()?;
         if pager.supervisor.connection.is_ready(&pager.reactor) {
             match pager.supervisor.hear()? {
-                Some(Heard::Local { .. }) if pager.stage != leaving::Stage::Serving => {}
                 Some(Heard::Leave {}) => pager.begin_leaving(),
-                Some(Heard::Local { size_bytes }) => pager.job.budget.limit = size_bytes / PAGE_BYTES,
+                Some(Heard::Local { least_bytes, most_bytes }) => {
+                    (pager.grant.least, pager.grant.most) = (least_bytes / PAGE_BYTES, most_bytes / PAGE_BYTES);
+                    pager.choose_budget();
+                }
                 Some(Heard::Watchdog(socket)) => pager.watchdog = Some(Watchdog::new(socket)),
                 Some(heard) => pager.storage.heed(heard)?,
                 None => break,
@@ -124,6 +128,7 @@ impl Pager {
             method: if moves { Method::Move } else { Method::Copy { protects: reclaim::protection_keeps_pins() } },
             evictors_max: cpu::allowed_count().clamp(2, 4),
             job: Job::new(settings.local_bytes / PAGE_BYTES),
+            grant: headroom::Grant::new(settings.local_bytes / PAGE_BYTES),
             processes: BTreeMap::new(),
             newcomers: Vec::new(),
             faults: faults::Faults::default(),

@@ -88,6 +88,7 @@ impl Pager {
             self.job.space_mut(id).is_unresponsive = silence.is_some_and(|silence| silence > SILENCE_MAX);
             has_copied |= self.find_copies_on_write(id);
         }
+        self.choose_budget();
         // A budget that was raised for lack of remote memory is itself an excess.
         let raised = if self.storage.is_full() { 0 } else { self.job.budget.limit * PAGE_BYTES };
         let limit = self.settings.local_bytes.max(raised);
@@ -163,7 +164,6 @@ impl Pager {
         let stranded = self.job.budget.storage + self.job.unevictable();
         self.supervisor.say(&Said::Use(Use {
             is_paging,
-            is_thrashing: self.storage.policy.is_thrashing(),
             budget_bytes: if self.stage == Stage::Serving {
                 self.job.budget.limit * PAGE_BYTES
             } else {
@@ -182,7 +182,7 @@ impl Pager {
             stalled_us: self.faults.stalled().as_micros() as u64,
             counts: self.faults.counts,
             evicted_pages: self.job.evictions(),
-            estimates: self.job.refaults.estimates(),
+            estimates: self.job.estimates(),
             processes,
         }));
     }

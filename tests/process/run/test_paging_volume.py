@@ -1,0 +1,49 @@
+"""A job gets nearly all of its cgroup, and moves no pages that it need not."""
+
+import re
+import subprocess
+
+import pytest
+
+from tests.process.conftest import PROGRAMS
+from tests.process.run.test_failing_jobs import enter_cgroup, finish, start
+from tests.process.run.test_failing_jobs import pytestmark as pytestmark
+from tests.process.run.test_gate import WITHOUT_PRIVILEGES
+
+
+def build(name, folder):
+    subprocess.run(["cc", "-O2", "-fno-builtin", "-w", PROGRAMS / f"{name}.c", "-o", folder / name], check=True)
+    return str(folder / name)
+
+
+@pytest.fixture
+def in_cgroup(pool, cgroup_mib):
+    yield from enter_cgroup(pool, cgroup_mib << 20)
+
+
+@pytest.mark.parametrize(("cgroup_mib", "percent"), [(512, 85), pytest.param(8192, 95, marks=pytest.mark.long)])
+def test_job_keeps_most_of_its_cgroup_resident(pool, in_cgroup, tmp_path, cgroup_mib, percent):
+    job = start(pool, "", build("resident", tmp_path), str(cgroup_mib + 128), first=in_cgroup)
+    (resident_mib,) = filter(str.isdigit, finish(job))
+    assert int(resident_mib) * 100 >= percent * cgroup_mib
+
+
+@pytest.mark.parametrize("cgroup_mib", [512])
+@pytest.mark.parametrize("filled", ["420", "640"], ids=["fitting", "paging"])
+def test_fork_in_a_full_cgroup_leaves_room_for_copies(pool, in_cgroup, tmp_path, filled):
+    finish(start(pool, "", build("resident", tmp_path), filled, "80", first=in_cgroup))
+
+
+def test_growing_block_is_not_fetched(pool, tmp_path):
+    pool.lend("large", 512)
+    said = "\n".join(finish(start(pool, "-v --local 32MiB", build("reallocations", tmp_path), "grow")))
+    fetched, evicted = (re.search(rf"([\d,]+) {words}", said)[1] for words in ("evicted ones", "pages were evicted"))
+    assert int(fetched.replace(",", "")) < 8 * 256 < 64 * 256 < int(evicted.replace(",", "")) < 128 * 256
+
+
+@pytest.mark.parametrize("hidden", [WITHOUT_PRIVILEGES, "after-6.1", ""], ids=["gate", "copying", "privileged"])
+def test_large_blocks_keep_their_content_as_they_are_resized(pool, tmp_path, hidden):
+    pool.lend("large", 512)
+    program = build("reallocations", tmp_path)
+    subprocess.run([program, "habits"], check=True)
+    finish(start(pool, "--local 32MiB", program, "habits", hidden=hidden))
