@@ -2,14 +2,17 @@
 
 import json
 import os
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import click
 import pytest
 from click.exceptions import Exit
 from click.testing import CliRunner, Result
 
-from weft.cli.__main__ import weft
+from weft.cli.__main__ import _SECTIONS, weft
 from weft.cli.connection import end_without_nodes
 from weft.cli.doctor.userfaultfd import check_userfaultfd
 from weft.cli.failure import show_warning
@@ -42,6 +45,25 @@ def test_help_names_every_command() -> None:
     assert result.exit_code == 0
     for command in ("coordinator", "node", "status", "region", "join", "doctor", "demo"):
         assert command in result.output
+
+
+def test_help_repeats_the_summary_of_every_command() -> None:
+    context = click.Context(weft)
+    commands = {name: weft.get_command(context, name) for name in weft.list_commands(context)}
+
+    listed = {name: summary for section in _SECTIONS.values() for name, summary in section.items()}
+
+    assert listed == {name: command.get_short_help_str() for name, command in commands.items()}
+
+
+def test_help_imports_no_command() -> None:
+    command = [sys.executable, "-X", "importtime", "-m", "weft.cli", "--help"]
+    lines = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stderr.splitlines()
+
+    imported = {line.rpartition("|")[2].strip() for line in lines}
+
+    assert "weft.cli.lazy_group" in imported
+    assert imported.isdisjoint({"weft.api", "weft.client", "weft.config", "weft._native", "msgspec", "rich"})
 
 
 @pytest.mark.parametrize("arguments", [["status"], ["region", "list"], ["region", "delete", "x"], ["join"]])

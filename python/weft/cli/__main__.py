@@ -52,11 +52,49 @@ _MODULES: Final = {
     "witness": "weft.cli.servers:witness",
 }
 _SECTIONS: Final = {
-    "Common commands": ("up", "down", "status", "run", "top", "ui", "job", "doctor", "demo"),
-    "Data": ("load", "save", "region", "cache", "put", "get", "object", "mount", "guest"),
-    "Administration": ("join", "node", "service", "secret", "encryption", "tls", "coordinator", "bench"),
-    "Event log and placement": ("events", "ledger", "chain", "witness", "receipt", "placement", "schedule"),
+    "Common commands": {
+        "up": "Create a cluster on this machine, or join one, and lend memory.",
+        "down": "Stop Weft on this machine.",
+        "status": "Show coordinators, nodes, regions, memory by user, caches and inference engines.",
+        "run": "Run an unmodified program with more memory than this machine has.",
+        "top": "Monitor machines, jobs, regions and traffic.",
+        "ui": "Print the dashboard's URL.",
+        "job": "Run a program in a Slurm job, with a private, encrypted cluster on the job's nodes.",
+        "doctor": "Check this machine's support for Weft, and show how to fix what is missing.",
+        "demo": "Try Weft on a temporary local cluster.",
+    },
+    "Data": {
+        "load": "Load an array, a table or a model into the pool.",
+        "save": "Save an array, a table or a model to a file.",
+        "region": "Manage regions: named ranges of cluster memory.",
+        "cache": "Manage key-value caches, which use spare cluster memory.",
+        "put": "Store FILE (`-` for standard input) as a replicated object, and print its hash.",
+        "get": "Fetch an object by name, hash, or a hash prefix of at least 16 hex digits.",
+        "object": "Store, fetch, list and find objects.",
+        "mount": "Mount regions and objects, or a cached dataset, as files (FUSE), until Ctrl-C or `umount`.",
+        "guest": "Run VMs on pooled memory, and live-migrate them between machines.",
+    },
+    "Administration": {
+        "join": "Print the command that joins another machine to the cluster.",
+        "node": "Run this machine's node; list, drain, resume and remove nodes.",
+        "service": "Run Weft on this machine as a systemd service.",
+        "secret": "Rotate the cluster's secret, and print API tokens.",
+        "encryption": "Show which links are encrypted, or turn encryption on or off.",
+        "tls": "Create TLS certificates to encrypt traffic between machines.",
+        "coordinator": "Run the coordinator.",
+        "bench": "Measure transfer latency and throughput.",
+    },
+    "Event log and placement": {
+        "events": "Print the event log.",
+        "ledger": "Inspect, verify and rebuild the event log.",
+        "chain": "Run four or more coordinators that tolerate a malicious one.",
+        "witness": "Run a server that stores a copy of the event log.",
+        "receipt": "Request and verify signed receipts for placement decisions.",
+        "placement": "Show the preferred storage nodes for an object, given its hash.",
+        "schedule": "Show the node that the scheduler would select for a workload's resource requirements.",
+    },
 }
+"""The help's list of commands. It repeats their summaries, so that it need not import them."""
 _MEANT: Final = {
     "drain": "`weft node drain NODE`",
     "leave": "`weft down`",

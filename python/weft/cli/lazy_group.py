@@ -5,7 +5,7 @@ The modules of all commands take a quarter of a second to import, which is longe
 
 import gc
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from difflib import get_close_matches
 from importlib import import_module
 from types import MappingProxyType
@@ -15,7 +15,7 @@ import click
 
 from weft.model.shortening import MESSAGE_LENGTH_MAX, shortened
 from weft.runtime.command_failed import CommandFailed
-from weft.runtime.native_core import CoreMissingError, describe_missing_core
+from weft.runtime.native_core import CoreMissingError, describe_missing_core, has_core
 
 __all__ = ["LazyGroup"]
 
@@ -28,15 +28,15 @@ _LETTERS_MIN: Final = 3
 class LazyGroup(click.Group):
     """Has, besides its own commands, those that `modules` names: `{"status": "weft.cli.status:status"}`.
 
-    The help lists them in `sections`, if there are any. `meant` has words of other tools, and the command that does the
-    same here: `{"undrain": "weft node resume NODE"}`.
+    The help lists them in `sections`, which have their summaries. `meant` has words of other tools, and the command
+    that does the same here: `{"undrain": "weft node resume NODE"}`.
     """
 
     def __init__(
         self,
         *arguments: Any,
         modules: Mapping[str, str] = MappingProxyType({}),
-        sections: Mapping[str, Sequence[str]] | None = None,
+        sections: Mapping[str, Mapping[str, str]] | None = None,
         meant: Mapping[str, str] = MappingProxyType({}),
         **settings: Any,
     ) -> None:
@@ -50,10 +50,11 @@ class LazyGroup(click.Group):
         if self._sections is None:
             super().format_commands(ctx, formatter)
             return
-        for title, names in self._sections.items():
-            commands = [(name, command) for name in names if (command := self.get_command(ctx, name)) is not None]
+        for title, summaries in self._sections.items():
+            # Only its import shows whether a command needs the core.
+            missing = () if has_core() else [name for name in summaries if self.get_command(ctx, name) is _needs_core]
             with formatter.section(title):
-                formatter.write_dl([(name, command.get_short_help_str()) for name, command in commands])
+                formatter.write_dl([*{**summaries, **dict.fromkeys(missing, _needs_core.get_short_help_str())}.items()])
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command. click's errors repeat the wrong argument, however long it is."""
