@@ -289,9 +289,12 @@ impl RdmaDriven {
         self.awaits_keys && is_write(submission) && (self.held.iter().any(is_write) || is_other_way_used())
     }
 
-    /// The key for a read or write whose memory has the size that its header says.
+    /// The key for a read or write whose memory has the size that its header says. Only the lender applies a stride.
     fn use_key(&mut self, submission: &Submission) -> Option<Key> {
         let header = &submission.header;
+        if header.flags.has(weft_wire::Flags::STRIDED) {
+            return None;
+        }
         if let Some((target, topic, body)) =
             self.session.as_ref().and_then(|session| self.keys.request(session, header))
         {

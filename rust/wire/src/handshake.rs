@@ -32,6 +32,8 @@ pub const FEATURES_ALWAYS: u64 = 4 | 8;
 pub const FEATURE_DUPLEX: u64 = 16;
 /// Those packets have the format of `postcard`. Pagers of 0.5.0 lack it, and are refused.
 pub const FEATURE_POSTCARD: u64 = 32;
+/// Writes may have [`crate::Flags::STRIDED`]. Lenders of 0.5.0 lack it.
+pub const FEATURE_STRIDES: u64 = 64;
 
 /// How the explanation of a `tls_mismatch` begins if the client should connect again with derived certificates.
 pub const ENCRYPTION_REQUIRED: &str = "the cluster is encrypted";

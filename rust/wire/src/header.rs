@@ -85,7 +85,9 @@ impl Flags {
     /// Write, if both sides agreed on it in the handshake: no bytes follow. The byte at each offset `o` of the ranges
     /// becomes byte `o % 8` of `tag`, which is little-endian.
     pub const FILL: Self = Self(16);
-    const KNOWN: u16 = 31;
+    /// Write, if both sides agreed on it in the handshake: `offset` is a [`crate::Stride`], which applies to every range.
+    pub const STRIDED: Self = Self(32);
+    const KNOWN: u16 = 63;
 
     /// Whether every bit of `other` is set.
     pub const fn has(self, other: Self) -> bool {

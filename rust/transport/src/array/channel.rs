@@ -104,20 +104,23 @@ struct Transfer<'a> {
 
 impl Transfer<'_> {
     fn requests(&self, access: &ArrayAccess, division: Division) -> Result<Vec<ExtentRequests>, ArrayError> {
-        let ranges = self.selection.ranges(self.start, self.length).ok_or(ArrayError::OutOfRange)?;
-        gather(access, self.operation.clone(), ranges, self.memory, division)
+        let (gatherer, selection) =
+            (Gatherer::new(&access.placement.router, self.operation.clone(), division), self.selection);
+        if let Some(stride) = selection.stride().filter(|_| !matches!(self.operation, Operation::Read)) {
+            let ranges = selection.strided_ranges(stride, self.start, self.length).ok_or(ArrayError::OutOfRange)?;
+            return gather(gatherer.with_stride(stride), ranges, self.memory);
+        }
+        gather(gatherer, selection.ranges(self.start, self.length).ok_or(ArrayError::OutOfRange)?, self.memory)
     }
 }
 
 /// The requests for these ranges, whose bytes follow each other in `memory`.
 fn gather(
-    access: &ArrayAccess,
-    operation: Operation,
+    mut gatherer: Gatherer<'_>,
     ranges: impl Iterator<Item = Range>,
     memory: Option<Span>,
-    division: Division,
 ) -> Result<Vec<ExtentRequests>, ArrayError> {
-    let (mut gatherer, mut at) = (Gatherer::new(&access.placement.router, operation, division), 0);
+    let mut at = 0;
     for range in ranges {
         let part = memory.map(|all| all.part(at, range.length as usize).expect("as long as the ranges"));
         gatherer.add(range, part).ok_or(ArrayError::OutOfRange)?;
@@ -130,7 +133,7 @@ fn batches_for<'a>(homes: &'a [usize], gathered: &'a ExtentRequests) -> impl Ite
     homes.iter().map(|home| Batch::new(&[*home], gathered.requests.iter().cloned()).in_way(gathered.way))
 }
 
-/// Connections to an array's lenders, opened as needed.
+/// Connections to an array's lenders, opened as needed. They also serve the next array that it is used for.
 pub struct ArrayChannel {
     client: Option<RegionClient>,
     /// The lenders at which bytes of a failed write may still arrive.
@@ -266,7 +269,8 @@ impl ArrayChannel {
         from: Span,
     ) -> Result<(), ArrayError> {
         let division = self.client(access).division(from.len() as u64);
-        let requests = gather(access, Operation::Write, ranges.iter().copied(), Some(from), division)?;
+        let gatherer = Gatherer::new(&access.placement.router, Operation::Write, division);
+        let requests = gather(gatherer, ranges.iter().copied(), Some(from))?;
         let (mut to_replicas, mut to_copies) = (Vec::new(), Vec::new());
         for gathered in &requests {
             let homes = access.placement.router.homes_of(gathered.extent);
@@ -351,7 +355,7 @@ impl ArrayChannel {
     fn client(&mut self, access: &ArrayAccess) -> &mut RegionClient {
         let homes = &access.placement.homes;
         let client = self.client.get_or_insert_with(|| RegionClient::new(homes));
-        client.set_homes(homes);
+        client.set_homes_reusing(homes);
         client
     }
 }

@@ -1,6 +1,6 @@
 //! The bytes of a region that an array index selects, in the order of the result.
 
-use weft_wire::Range;
+use weft_wire::{Range, Stride};
 
 /// One axis of a result, as the byte offset that each position adds.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +44,26 @@ pub struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
+    /// The spacing of the runs along the last axis, if they are ascending and close together.
+    pub fn stride(self) -> Option<Stride> {
+        let Axis::Strided { count: 2.., stride } = self.axes.last()? else { return None };
+        Stride::new(self.run_bytes, u64::try_from(*stride).ok()?)
+    }
+
+    /// As [`ranges`](Self::ranges), with one range of its [`stride`](Self::stride) for all runs along the last axis.
+    pub fn strided_ranges(self, stride: Stride, start: u64, length: u64) -> Option<impl Iterator<Item = Range>> {
+        let (last, axes) = self.axes.split_last()?;
+        let rows = Selection { axes, run_bytes: self.run_bytes.checked_mul(last.count())?, ..self };
+        let mut rows_of_range = rows.ranges(start, length)?;
+        // Only the first row may lack its start, and then also the start of a run.
+        let (first, skipped) = (rows_of_range.next()?, start % rows.run_bytes);
+        let row_offset = first.offset.wrapping_sub(skipped);
+        let part = |from, length| Range { offset: row_offset.wrapping_add(stride.offset_of(from)), length };
+        let rest_of_run = first.length.min(skipped.next_multiple_of(self.run_bytes) - skipped);
+        let parts = [part(skipped, rest_of_run), part(skipped + rest_of_run, first.length - rest_of_run)];
+        Some(parts.into_iter().filter(|part| part.length > 0).chain(rows_of_range))
+    }
+
     /// The region's ranges for `length` bytes of the result, from its byte `start` on; `None` if it has fewer.
     pub fn ranges(self, start: u64, length: u64) -> Option<Ranges<'a>> {
         let bytes = self.axes.iter().try_fold(self.run_bytes, |bytes, axis| bytes.checked_mul(axis.count()))?;

@@ -16,7 +16,7 @@ use weft_sys::lent_memory::{Haste, LentMemory};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::parcel::{Parcel, Unpacking};
-use weft_wire::{Code, Range, Refusal, STRIPE_BYTES, Unflushed};
+use weft_wire::{Code, Range, Refusal, STRIPE_BYTES, Stride, Unflushed};
 
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
 use crate::lender::backlog::Backlog;
@@ -293,6 +293,33 @@ impl Extent {
             self.change(range, || target.try_copy_from(bytes))?;
         }
         Ok(())
+    }
+
+    /// As [`store`](Self::store), for the runs of a strided range, on any number of pages.
+    pub(crate) fn store_runs(&self, offset: u64, stride: Stride, bytes: &[u8]) -> io::Result<()> {
+        let storing = self.storing();
+        if storing.turn.is_some() {
+            drop(storing);
+            for (distance, run) in stride.runs(bytes) {
+                let start = offset + distance as u64;
+                let (first, second) = run.split_at(run.len().min(PAGE_BYTES - start as usize % PAGE_BYTES));
+                self.store(start, first)?;
+                if !second.is_empty() {
+                    self.store(start + first.len() as u64, second)?;
+                }
+            }
+            return Ok(());
+        }
+        // A step is shorter than a page, so each of these pages gets a run.
+        let covered = stride.covered(Range { offset, length: bytes.len() as u64 });
+        let target = self.part(covered).expect("the ranges were checked before the write was accepted");
+        self.mark_written(covered);
+        if covered.length > PAGE_BYTES as u64 {
+            self.back(covered);
+        }
+        let store =
+            |(distance, run): (usize, &[u8])| target.part(distance, run.len()).expect("covered").try_copy_from(run);
+        self.change(covered, || stride.runs(bytes).try_for_each(store))
     }
 
     /// Lets `store` change a range; see [`LentMemory::change`].

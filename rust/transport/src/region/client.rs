@@ -28,6 +28,8 @@ use crate::region::requests::{Division, Request};
 const THREAD_BYTES: u64 = 8 << 20;
 /// Most connections of one operation to one lender, which serves a limited number.
 const WAYS_MAX: usize = 4;
+/// Most idle connections to lenders that the current homes do not have.
+const PARKED_MAX: usize = 8;
 /// How often the calling thread checks whether to stop, while it waits for the others.
 const STOP_CHECKED: Duration = Duration::from_millis(20);
 
@@ -48,6 +50,8 @@ pub(crate) struct RegionClient {
     /// The calling thread's links, and by lender those that only other threads use.
     links: Links,
     spare: Vec<Vec<Link>>,
+    /// Links to lenders of earlier homes, the last used one first.
+    parked: Vec<Link>,
     /// Made at the first operation, in the thread whose descriptors it uses.
     reactor: Option<Reactor>,
     spin: Spin,
@@ -69,7 +73,16 @@ impl RegionClient {
         let spare = homes.lenders.iter().map(|_| Vec::new()).collect();
         let spin = Spin::new(homes.options.spin).that_takes_turns();
         let pacing = Pacing { bytes_per_s: 0.0, threads: 1 };
-        Self { homes: Arc::clone(homes), dialing, links: no_links(homes), spare, reactor: None, spin, pacing }
+        Self {
+            homes: Arc::clone(homes),
+            dialing,
+            links: no_links(homes),
+            spare,
+            parked: Vec::new(),
+            reactor: None,
+            spin,
+            pacing,
+        }
     }
 
     pub fn homes(&self) -> &Arc<Homes> {
@@ -83,12 +96,31 @@ impl RegionClient {
             return;
         }
         let old = std::mem::replace(self, Self::with(homes, self.dialing.clone()));
-        for mut link in old.links.into_iter().flatten().chain(old.spare.into_iter().flatten()) {
-            if let Some(lender) = homes.lenders.iter().position(|name| name == link.name()) {
-                link.move_to(homes, lender);
-                self.keep(link);
+        for link in old.links.into_iter().flatten().chain(old.spare.into_iter().flatten()) {
+            self.adopt(link);
+        }
+    }
+
+    /// As [`set_homes`](Self::set_homes), also for those of another region. Idle connections are used again.
+    pub fn set_homes_reusing(&mut self, homes: &Arc<Homes>) {
+        if Arc::ptr_eq(&self.homes, homes) {
+            return;
+        }
+        let old = std::mem::replace(self, Self::with(homes, self.dialing.clone()));
+        for mut link in old.links.into_iter().flatten().chain(old.spare.into_iter().flatten()).chain(old.parked) {
+            let has_connection = link.set_connection_aside();
+            if let Some(link) = self.adopt(link).filter(|_| has_connection && self.parked.len() < PARKED_MAX) {
+                self.parked.push(link);
             }
         }
+    }
+
+    /// Takes over a link of earlier homes, or returns it if the current ones lack its lender.
+    fn adopt(&mut self, mut link: Link) -> Option<Link> {
+        let Some(lender) = self.homes.lenders.iter().position(|name| name == link.name()) else { return Some(link) };
+        link.move_to(&self.homes, lender);
+        self.keep(link);
+        None
     }
 
     /// How a transfer of so many bytes is divided.

@@ -73,6 +73,10 @@ impl LinkRequest for Sent {
         self.home
     }
 
+    fn features(&self) -> u64 {
+        self.request.features()
+    }
+
     fn submission(merged: &[Self], id: u64, handle: u64, homes: &Homes) -> Submission {
         merged[0].request.submission(id, handle, homes)
     }

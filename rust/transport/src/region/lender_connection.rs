@@ -5,11 +5,16 @@ use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 use weft_sys::socket::send_progress;
-use weft_wire::{Code, open_request};
+use weft_wire::{Code, Refusal, open_request};
 
 use crate::region::homes::Homes;
 use crate::region::lender_error::LenderError;
-use crate::{Driven, Lane, Outcome, SLEEP_SLICE, Submission, TcpDriven, TcpLane, TransportError, Upgrade};
+use crate::{Driven, Outcome, SLEEP_SLICE, Submission, TcpDriven, TcpLane, TransportError, Upgrade};
+
+/// A lender never closes a handle, and allows 16,384 on one connection.
+const REUSED_HANDLES_MAX: usize = 1024;
+/// How long a connection that was idle may take to respond, before a new one is made. Its path may be gone.
+const REUSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What identifies the successive connections of one link to its lender.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +44,10 @@ pub(crate) struct LenderConnection {
     pub upgrade: Option<Arc<dyn Upgrade>>,
     /// The shortest of the handshake.
     pub round_trip: Duration,
+    /// What both sides support.
+    features: u64,
+    /// The extents that were opened on it, also for earlier homes.
+    opened_count: usize,
 }
 
 impl LenderConnection {
@@ -51,36 +60,55 @@ impl LenderConnection {
         let (address, upgrade) = homes.endpoint(lender)?;
         let connect = || {
             let tcp = TcpLane::connect(address, name, &homes.identity, &homes.options.until(deadline, name)?)?;
-            let met = tcp.peer().incarnation;
+            let features = tcp.features;
             let round_trip = send_progress(&tcp.connection.stream).map_or(Duration::ZERO, |progress| progress.rtt_min);
             let mut lane = match &upgrade {
                 Some(upgrade) => upgrade.drive(tcp, deadline)?,
                 None => Box::new(TcpDriven::over(tcp)),
             };
-            for (number, home) in homes.extents.iter().enumerate().filter(|(_, home)| home.lender == lender) {
-                let incarnation = home.incarnation.or(continuity.incarnation).unwrap_or(met);
-                let (header, payload) =
-                    open_request(home.index, incarnation, continuity.id, continuity.epoch, &homes.grant(number));
-                lane.submit(Submission::owning(number as u64, header, payload));
-            }
-            let handles = await_handles(lane.as_mut(), name, deadline)?;
-            Ok((lane, handles, round_trip))
+            let handles = open_extents(lane.as_mut(), homes, lender, continuity, deadline)?;
+            Ok((lane, handles, round_trip, features))
         };
         let keyring = &homes.identity.keyring;
-        let (lane, handles, round_trip) = match connect() {
+        let (lane, handles, round_trip, features) = match connect() {
             Err(TransportError::WrongSecret { .. }) if keyring.is_rotated() => Err(LenderError::locked_out(name)),
             Ok((_, handles, ..)) if keyring.is_rotated() && refuses_signature(&handles) => {
                 Err(LenderError::locked_out(name))
             }
             connected => connected.map_err(|error| LenderError::new(&error, name)),
         }?;
-        Ok(Self { lane, handles, version, address, upgrade, round_trip })
+        let opened_count = handles.len();
+        Ok(Self { lane, handles, version, address, upgrade, round_trip, features, opened_count })
+    }
+
+    /// As [`dial`](Self::dial), but over this idle TCP connection of earlier homes, which spares the handshakes. Returns
+    /// `None` unless every extent is opened, and a new connection then shows why.
+    pub fn reopen(mut self, homes: &Homes, lender: usize, continuity: Continuity) -> Option<Self> {
+        self.version = homes.version();
+        let (address, upgrade) = homes.endpoint(lender).ok()?;
+        self.opened_count += homes.extents.iter().filter(|home| home.lender == lender).count();
+        let is_same_path = address == self.address && upgrade.is_some() == self.upgrade.is_some();
+        if !is_same_path || self.opened_count > REUSED_HANDLES_MAX || upgrade.as_ref().is_some_and(|new| new.is_due()) {
+            return None;
+        }
+        self.upgrade = upgrade;
+        self.handles =
+            open_extents(self.lane.as_mut(), homes, lender, continuity, clock::now() + REUSE_TIMEOUT).ok()?;
+        self.handles.iter().all(|(_, handle)| handle.is_ok()).then_some(self)
     }
 
     /// The handle of one of the lender's extents.
     pub fn handle(&self, extent: usize) -> Result<u64, LenderError> {
         let index = self.handles.binary_search_by_key(&extent, |(number, _)| *number);
         self.handles[index.expect("every extent of the lender was opened or refused")].1.clone()
+    }
+
+    /// Refuses a request that needs `features` which the lender lacks. The lender would take it for corrupted.
+    pub fn check_features(&self, features: u64, lender: &str) -> Result<(), LenderError> {
+        if features & !self.features == 0 {
+            return Ok(());
+        }
+        Err(LenderError::refused(lender, Refusal::new(Code::UnsupportedVersion, "it lacks a feature of this request")))
     }
 
     /// Whether a new connection would be no better: the address and the transport are the same, and nothing that was refused
@@ -105,6 +133,22 @@ type Handles = Vec<(usize, Result<u64, LenderError>)>;
 
 fn refuses_signature(handles: &Handles) -> bool {
     handles.iter().any(|(_, handle)| handle.as_ref().is_err_and(|error| error.code == Code::GrantForged.name()))
+}
+
+fn open_extents(
+    lane: &mut dyn Driven,
+    homes: &Homes,
+    lender: usize,
+    continuity: Continuity,
+    deadline: Instant,
+) -> Result<Handles, TransportError> {
+    for (number, home) in homes.extents.iter().enumerate().filter(|(_, home)| home.lender == lender) {
+        let incarnation = home.incarnation.or(continuity.incarnation).unwrap_or(lane.peer().incarnation);
+        let (header, payload) =
+            open_request(home.index, incarnation, continuity.id, continuity.epoch, &homes.grant(number));
+        lane.submit(Submission::owning(number as u64, header, payload));
+    }
+    await_handles(lane, &homes.lenders[lender], deadline)
 }
 
 fn await_handles(lane: &mut dyn Driven, name: &str, deadline: Instant) -> Result<Handles, TransportError> {

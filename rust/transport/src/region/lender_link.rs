@@ -45,6 +45,11 @@ pub(super) trait LinkRequest: Clone {
         0
     }
 
+    /// The features of the handshake that it needs.
+    fn features(&self) -> u64 {
+        0
+    }
+
     /// Over TCP, requests with the same key may share a frame.
     fn merge_key(&self) -> Option<usize> {
         None
@@ -85,6 +90,8 @@ pub(super) struct Link<R: LinkRequest> {
     pub blocked: Duration,
     pub window: ScanWindow,
     state: State,
+    /// A connection of earlier homes, which the next `connect` tries first.
+    set_aside: Option<LenderConnection>,
     continuity: Continuity,
     /// Requests that wait for the connection or for the next `advance`.
     queue: Vec<R>,
@@ -120,6 +127,7 @@ impl<R: LinkRequest> Link<R> {
             blocked: Duration::ZERO,
             window,
             state,
+            set_aside: None,
             continuity,
             queue,
             held,
@@ -228,6 +236,17 @@ impl<R: LinkRequest> Link<R> {
         self.silent_since = None;
     }
 
+    /// Keeps an idle TCP connection for later homes. Returns whether it has one. Other transports hold on to extents.
+    pub fn set_connection_aside(&mut self) -> bool {
+        if !self.is_busy() && self.transport() == Some("tcp") {
+            self.unwatch();
+            if let State::Connected(connection, _) = std::mem::replace(&mut self.state, State::Closed) {
+                self.set_aside = Some(connection);
+            }
+        }
+        self.set_aside.is_some()
+    }
+
     /// Makes it the link to the same lender in another layout. The lender takes it for the same writer.
     pub fn move_to(&mut self, homes: &Arc<Homes>, lender: usize) {
         self.abandon();
@@ -258,8 +277,10 @@ impl<R: LinkRequest> Link<R> {
         let (homes, lender, continuity) = (Arc::clone(&self.homes), self.lender, self.continuity);
         let (result, began) = (Arc::new(Mutex::new(None)), clock::now());
         let (dialed, deadline) = (Arc::clone(&result), began + self.timeouts.connect);
+        let set_aside = self.set_aside.take();
         reactor.dial(move || {
-            let connection = LenderConnection::dial(&homes, lender, continuity, deadline);
+            let reopened = set_aside.and_then(|connection| connection.reopen(&homes, lender, continuity));
+            let connection = reopened.map_or_else(|| LenderConnection::dial(&homes, lender, continuity, deadline), Ok);
             *dialed.lock_unpoisoned() = Some(connection);
         });
         self.blocked += clock::since(began);
@@ -325,7 +346,8 @@ impl<R: LinkRequest> Link<R> {
         let can_share = |one: &R, next: &R| merges && one.merge_key().is_some() && one.merge_key() == next.merge_key();
         let mut expired = None;
         for parts in self.queue.chunk_by(can_share).flat_map(|parts| parts.chunks(R::MERGED_MAX)) {
-            match connection.handle(parts[0].extent()) {
+            let supported = connection.check_features(parts[0].features(), &self.homes.lenders[self.lender]);
+            match supported.and_then(|()| connection.handle(parts[0].extent())) {
                 Ok(handle) => {
                     self.next_request += 1;
                     let frame = R::submission(parts, self.next_request, handle, &self.homes);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weft_sys::memory::{Span, Spans};
-use weft_wire::{Flags, Header, Kind, RANGES_MAX, Range, STRIPE_BYTES, UnflushedExtents};
+use weft_wire::{FEATURE_STRIDES, Flags, Header, Kind, RANGES_MAX, Range, STRIPE_BYTES, Stride, UnflushedExtents};
 
 use crate::region::homes::Homes;
 use crate::region::replicas::RegionRouter;
@@ -34,6 +34,8 @@ pub(crate) enum Operation {
 #[derive(Default)]
 pub(crate) struct Frame {
     pub ranges: Vec<Range>,
+    /// Set if each range consists of runs.
+    stride: Option<Stride>,
     memory: Spans,
     pub length: u64,
 }
@@ -41,7 +43,9 @@ pub(crate) struct Frame {
 impl Frame {
     fn append(&mut self, range: Range, memory: Option<Span>) {
         match self.ranges.last_mut() {
-            Some(last) if last.offset + last.length == range.offset => last.length += range.length,
+            Some(last) if self.stride.is_none() && last.offset + last.length == range.offset => {
+                last.length += range.length
+            }
             _ => self.ranges.push(range),
         }
         if let Some(memory) = memory {
@@ -70,6 +74,11 @@ impl Request {
         if let Self::Transfer(Operation::Read | Operation::Write, frame) = self { frame.length } else { 0 }
     }
 
+    /// The features of the handshake that it needs.
+    pub fn features(&self) -> u64 {
+        if self.frame().is_some_and(|frame| frame.stride.is_some()) { FEATURE_STRIDES } else { 0 }
+    }
+
     /// What is sent. A message carries the newest grant.
     pub fn submission(&self, id: u64, handle: u64, homes: &Homes) -> Submission {
         let (operation, frame) = match self {
@@ -86,13 +95,16 @@ impl Request {
         let mut header = Header { handle, length: frame.length, ..Header::new(Kind::Write, 0) };
         let (mut ranges, mut payload, mut into) = (Arc::default(), Payload::Empty, Spans::new());
         match frame.ranges[..] {
-            [only] => header.offset = only.offset,
+            [only] if frame.stride.is_none() => header.offset = only.offset,
             _ => ranges = frame.ranges[..].into(),
         }
         match operation {
             Operation::Read => (header.kind, into) = (Kind::Read, frame.memory.clone()),
             Operation::Write => payload = Payload::Spans(frame.memory.clone()),
             Operation::Fill(pattern) => (header.flags, header.tag) = (Flags::FILL, u64::from_le_bytes(*pattern)),
+        }
+        if let Some(stride) = frame.stride {
+            (header.flags, header.offset) = (header.flags.with(Flags::STRIDED), stride.encode());
         }
         Submission { id, header, ranges, payload, into }
     }
@@ -121,6 +133,7 @@ pub(crate) struct Division {
 pub(crate) struct Gatherer<'a> {
     router: &'a RegionRouter,
     operation: Operation,
+    stride: Option<Stride>,
     ways: usize,
     request_bytes: u64,
     /// By extent and way: its index in `gathered`, if it has ranges.
@@ -134,6 +147,7 @@ impl<'a> Gatherer<'a> {
         Self {
             router,
             operation,
+            stride: None,
             ways,
             request_bytes,
             indices: vec![None; router.extent_count() * ways],
@@ -141,11 +155,17 @@ impl<'a> Gatherer<'a> {
         }
     }
 
+    /// The same for a write whose ranges all consist of such runs.
+    pub fn with_stride(self, stride: Stride) -> Self {
+        Self { stride: Some(stride), request_bytes: self.request_bytes.min(stride.bytes_within(STRIPE_BYTES)), ..self }
+    }
+
     /// Adds a range, with its memory unless it is filled. Returns `None` if it is not inside the region.
     pub fn add(&mut self, range: Range, memory: Option<Span>) -> Option<()> {
         let mut done = 0;
         while done < range.length {
-            let location = self.router.locate_byte(range.offset.checked_add(done)?)?;
+            let distance = self.stride.map_or(done, |stride| stride.offset_of(done));
+            let location = self.router.locate_byte(range.offset.checked_add(distance)?)?;
             let extent = location.extent as usize;
             let way = if self.ways == 1 { 0 } else { (location.offset / STRIPE_BYTES) as usize % self.ways };
             let index = *self.indices[extent * self.ways + way].get_or_insert_with(|| {
@@ -154,8 +174,15 @@ impl<'a> Gatherer<'a> {
             });
             let (full, frame) = &mut self.gathered[index as usize];
             let contiguous = location.contiguous.min(STRIPE_BYTES - location.offset % STRIPE_BYTES);
-            let length = (range.length - done).min(contiguous).min(self.request_bytes - frame.length);
+            let fitting = match self.stride {
+                None => contiguous,
+                Some(stride) if done.is_multiple_of(stride.run_bytes()) => stride.bytes_within(contiguous),
+                // A strided range begins with a whole run, so the rest of a divided one is a range of its own.
+                Some(stride) => contiguous.min(stride.run_bytes() - done % stride.run_bytes()),
+            };
+            let length = (range.length - done).min(fitting).min(self.request_bytes - frame.length);
             let part = memory.map(|memory| memory.part(done as usize, length as usize).expect("as long as the range"));
+            frame.stride = self.stride;
             frame.append(Range { offset: location.offset, length }, part);
             if frame.is_full(self.request_bytes) {
                 full.requests.push(Arc::new(Request::Transfer(self.operation.clone(), std::mem::take(frame))));

@@ -1,6 +1,7 @@
 //! Arrays: many writers of single bytes, copies that are filled meanwhile, and grants that are out of date.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use proptest::prelude::*;
 use weft_paging::stripes_and_bands::{Band, Layout};
@@ -58,8 +59,43 @@ fn writes() -> impl Strategy<Value = Vec<(u64, usize, u8, bool)>> {
     prop::collection::vec((offset, prop_oneof![1..9_usize, 1..9_000_usize], 0..3_u8, any::<bool>()), 0..4)
 }
 
+/// Three rows of strided runs around the end of a stripe, a part of them, and whether it is filled.
+fn strided_writes() -> impl Strategy<Value = (u64, u64, u64, u64, (u64, u64), bool)> {
+    (0..5_000_u64, 1..40_u64, 1..200_u64, 2..3_000_u64, (0..100_u64, 0..100_u64), any::<bool>())
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn strided_write_changes_only_its_runs((before, run_bytes, gap, count, cut, is_fill) in strided_writes()) {
+        let (source, copy) = (lender("source", false), lender("copy", true));
+        let mut expected = pattern(2 * STRIPE_BYTES as usize, 3);
+        write(&access(1, &[&source], &[]), 0, &expected).unwrap();
+        let both = access(2, &[&source], &[&copy]);
+        let fetched = read(&both, 0, FILL_BYTES_MAX).unwrap();
+        let step = (run_bytes + gap).cast_signed();
+        let axes = [Axis::Strided { count: 3, stride: -70_001 }, Axis::Strided { count, stride: step }];
+        let selection = Selection { base: STRIPE_BYTES - before, axes: &axes, run_bytes };
+        let start = cut.0.min(run_bytes * count);
+        let length = 3 * run_bytes * count - start - cut.1.min(run_bytes * count);
+        let (content, filling, mut channel) = (pattern(length as usize, 5), *b"abcdefgh", ArrayChannel::default());
+        if is_fill {
+            channel.fill(&both, selection, (start, length), filling).unwrap();
+        } else {
+            channel.write(&both, selection, start, Span::of_const(&content)).unwrap();
+        }
+        let offsets = selection.ranges(start, length).unwrap().flat_map(|range| range.offset..range.offset + range.length);
+        for (offset, byte) in offsets.zip(content) {
+            expected[offset as usize] = if is_fill { filling[offset as usize % 8] } else { byte };
+        }
+        let extent = copy.1.store().find("r1", 0).unwrap();
+        extent.fill(0, &fetched).unwrap();
+        extent.complete();
+        for replica in [&source, &copy] {
+            prop_assert!(read(&access(3, &[replica], &[]), 0, 2 * STRIPE_BYTES).unwrap() == expected);
+        }
+    }
 
     #[test]
     fn copy_has_every_write_whenever_it_came(steps in prop::collection::vec(writes(), 2 * PARTS as usize + 2)) {
@@ -110,6 +146,20 @@ fn open_connection_is_refused_after_a_newer_grant_was_used() {
     assert_eq!(refusal(channel.read(&stale, run(5, 1), 0, Span::of(&mut byte))).1, "stale_generation");
     assert!(channel.read(&current, run(5, 1), 0, Span::of(&mut byte)).unwrap().0.is_empty());
     assert_eq!(byte, [2]);
+}
+
+#[test]
+fn idle_connections_serve_later_grants() {
+    let (a, b, mut channel) = (lender("a", false), lender("b", false), ArrayChannel::default());
+    for (generation, lender) in (1..).zip([&a, &b, &a, &a, &b]) {
+        channel.write(&access(generation, &[lender], &[]), run(generation, 1), 0, Span::of_const(&[7])).unwrap();
+    }
+    for (_, server) in [&a, &b] {
+        assert_eq!(server.counters().connections_accepted.load(Ordering::Relaxed), 1);
+    }
+    assert_eq!(read(&access(6, &[&a], &[]), 1, 5).unwrap(), [7, 0, 7, 7, 0]);
+    let stale = channel.write(&access(5, &[&a], &[]), run(0, 1), 0, Span::of_const(&[7]));
+    assert_eq!(refusal(stale).1, "stale_generation");
 }
 
 #[test]

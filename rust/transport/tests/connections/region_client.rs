@@ -15,7 +15,7 @@ use weft_transport::{
     ArrayError, Axis, Compression, Driven, Finished, Forgotten, Identity, PeerIdentity, RegionSource, RegionSpec,
     Request, Selection, Server, Submission, TcpDriven, TcpLane, TransportError, Upgrade,
 };
-use weft_wire::{Flags, Grant, Header, Kind, Mode, RANGES_MAX, Rights, STRIPE_BYTES};
+use weft_wire::{Flags, Grant, Header, Kind, Mode, RANGES_MAX, Range, Rights, STRIPE_BYTES, Stride};
 
 use crate::world::*;
 
@@ -288,6 +288,29 @@ fn refused_fills_change_nothing() {
     let reading = mint(&Grant { mode: Mode::Read, rights: Rights::READ, ..plain_grant() });
     let mut array = Array::new(region_at(server.address(), reading), false, borrower());
     assert_eq!(cause(array.fill(0, 8, [7; 8])).code, "read_only");
+    assert!(array.read(0, 2 * STRIPE).unwrap() == vec![0; 2 * STRIPE]);
+}
+
+#[test]
+fn refused_strided_writes_change_nothing() {
+    let server = lender();
+    let mut peer = peer(server.address());
+    let handle = peer.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
+    let mut fill = |stride: u64, ranges: &[Range]| {
+        let (length, flags) = (ranges.first().map_or(1, |range| range.length), Flags::FILL.with(Flags::STRIDED));
+        let header = Header { handle, offset: stride, length, flags, tag: 7, ..Header::new(Kind::Write, 0) };
+        let lane = peer.ensure_lane(soon())?;
+        lane.post(Request { header, ranges, payload: &[] }, soon())?;
+        lane.begin(&[], soon())
+    };
+    let (stride, byte) = (Stride::new(1, 8).unwrap().encode(), [Range { offset: 0, length: 1 }]);
+    assert_eq!(code(fill(stride, &[])), "out_of_range");
+    assert_eq!(code(fill(stride, &[Range { offset: EXTENT_BYTES - 8, length: 2 }])), "out_of_range");
+    assert_eq!(code(fill(stride, &[Range { offset: 0, length: STRIPE_BYTES / 8 + 1 }])), "too_large");
+    for invalid in [0, 8 << 32, 8 << 32 | 8, (Stride::STEP_BYTES_MAX + 1) << 32 | 1] {
+        assert_eq!(code(fill(invalid, &byte)), "bad_frame");
+    }
+    let mut array = Array::new(region_at(server.address(), grant()), false, borrower());
     assert!(array.read(0, 2 * STRIPE).unwrap() == vec![0; 2 * STRIPE]);
 }
 

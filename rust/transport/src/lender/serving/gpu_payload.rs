@@ -13,6 +13,7 @@ use weft_sys::socket::{self, Wait};
 use weft_wire::{Code, Refusal};
 
 use super::incoming_writes::{Landed, Landing, Target};
+use super::strided_writes::StridedLanding;
 use crate::Extent;
 use crate::lender::attachment_generation::Stay;
 
@@ -20,6 +21,8 @@ use crate::lender::attachment_generation::Stay;
 pub enum Incoming {
     /// Into memory that the socket writes to.
     Host(Landing),
+    /// Into runs of such memory.
+    Strided(StridedLanding),
     /// Into a GPU's.
     Gpu(GpuLanding),
 }
@@ -27,13 +30,18 @@ pub enum Incoming {
 impl Incoming {
     /// Starts with nothing received.
     pub fn new(target: Target) -> Self {
-        if target.extent.is_on_gpu() { Self::Gpu(GpuLanding::new(target)) } else { Self::Host(Landing::new(target)) }
+        match target.stride {
+            Some(stride) => Self::Strided(StridedLanding::new(target, stride)),
+            None if target.extent.is_on_gpu() => Self::Gpu(GpuLanding::new(target)),
+            None => Self::Host(Landing::new(target)),
+        }
     }
 
     /// The number of bytes still to come.
     pub fn left(&self) -> u64 {
         match self {
             Self::Host(landing) => landing.left(),
+            Self::Strided(landing) => landing.left(),
             Self::Gpu(landing) => landing.left,
         }
     }
@@ -42,6 +50,7 @@ impl Incoming {
     pub fn take(&mut self, bytes: &[u8]) -> (usize, Landed) {
         match self {
             Self::Host(landing) => landing.take(bytes),
+            Self::Strided(landing) => landing.take(bytes),
             Self::Gpu(landing) => landing.take(bytes),
         }
     }
@@ -50,6 +59,7 @@ impl Incoming {
     pub fn is_in_place(&self) -> bool {
         match self {
             Self::Host(landing) => landing.is_in_place(),
+            Self::Strided(_) => false,
             Self::Gpu(_) => true,
         }
     }
@@ -61,6 +71,7 @@ impl Incoming {
     pub fn receive(&mut self, stream: &TcpStream) -> io::Result<Landed> {
         match self {
             Self::Host(landing) => landing.receive(stream),
+            Self::Strided(_) => unreachable!("runs are not received in place"),
             Self::Gpu(landing) => landing.receive(stream),
         }
     }

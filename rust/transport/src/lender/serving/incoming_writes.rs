@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use weft_sys::clock;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::socket::{self, Wait};
-use weft_wire::{Code, Range, Refusal};
+use weft_wire::{Code, Range, Refusal, Stride};
 
 use crate::Extent;
 use crate::lender::attachment_generation::Pass;
@@ -43,6 +43,8 @@ pub struct Target {
     pub generation: u64,
     /// The ranges in it, in order.
     pub ranges: Vec<Range>,
+    /// Set if each range consists of runs.
+    pub stride: Option<Stride>,
     /// The writer, and the number of its connection.
     pub writer: (u64, u64),
     /// Set for a write to an array.
@@ -50,6 +52,22 @@ pub struct Target {
 }
 
 impl Target {
+    /// Lets `store` change bytes within `range`, inside the gate.
+    pub(super) fn store(&self, range: Range, store: impl FnOnce(&Extent) -> io::Result<()>) -> Result<(), Refusal> {
+        let _pass = self.enter(&self.extent)?;
+        let stored = store(&self.extent);
+        stored.map_err(|error| Refusal::new(Code::ExtentLost, format!("its memory cannot be written: {error}")))?;
+        self.note_stored(range);
+        Ok(())
+    }
+
+    /// Enters the gate, unless a newer attachment or a newer connection of this writer exists.
+    fn enter<'a>(&self, extent: &'a Extent) -> Result<Pass<'a>, Refusal> {
+        let pass = extent.gate.enter(self.generation)?;
+        extent.check_writer(self.writer.0, self.writer.1)?;
+        Ok(pass)
+    }
+
     /// Call it inside the gate, so that a backlog is final once its generation is fenced.
     fn note_stored(&self, range: Range) {
         if let Some(backlogs) = &self.backlogs
@@ -172,7 +190,7 @@ impl Landing {
     /// Receives whole units, out of the `waiting` bytes, directly into the extent.
     fn receive_in_place(&mut self, stream: &TcpStream, waiting: usize) -> io::Result<Landed> {
         let extent = Arc::clone(&self.target.extent);
-        let pass = match self.enter(&extent) {
+        let pass = match self.target.enter(&extent) {
             Ok(pass) => pass,
             Err(refusal) => return Ok(Landed::Refused(refusal)),
         };
@@ -235,20 +253,10 @@ impl Landing {
 
     /// Copies whole units into the extent.
     fn land(&mut self, unit: &[u8]) -> Result<(), Refusal> {
-        let pass = self.enter(&self.target.extent)?;
-        let stored = self.target.extent.store(self.current().offset, unit);
-        stored.map_err(|error| Refusal::new(Code::ExtentLost, format!("its memory cannot be written: {error}")))?;
-        self.target.note_stored(Range { length: unit.len() as u64, ..self.current() });
-        drop(pass);
-        self.advance(unit.len() as u64);
+        let range = Range { length: unit.len() as u64, ..self.current() };
+        self.target.store(range, |extent| extent.store(range.offset, unit))?;
+        self.advance(range.length);
         Ok(())
-    }
-
-    /// Enters the gate, unless a newer attachment or a newer connection of this writer exists.
-    fn enter<'a>(&self, extent: &'a Extent) -> Result<Pass<'a>, Refusal> {
-        let pass = extent.gate.enter(self.target.generation)?;
-        extent.check_writer(self.target.writer.0, self.target.writer.1)?;
-        Ok(pass)
     }
 
     fn advance(&mut self, bytes: u64) {

@@ -23,6 +23,7 @@ mod requests;
 mod server;
 mod server_config;
 mod server_state;
+mod strided_writes;
 mod without_rdma;
 
 pub use admitted::{Admit, Admitted};

@@ -10,9 +10,9 @@ use weft_sys::memory::Spans;
 use weft_wire::{
     CACHE_GRANT_TOPIC, CACHE_PROBE_BYTES, CACHE_PROBE_TAG, CACHE_PROBE_TOPIC, CacheOperation, ClientHello, ClientProof,
     Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_POSTCARD,
-    FEATURES_ALWAYS, FORWARDING_TOPIC, Flags, Forwarding, Header, Hello, Kind, PAGE_BYTES, PLUGIN_TOPIC,
-    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, ServerHello,
-    UNENCRYPTED_PEERS_TOPIC, Unflushed, range_version_mismatch,
+    FEATURE_STRIDES, FEATURES_ALWAYS, FORWARDING_TOPIC, Flags, Forwarding, Header, Hello, Kind, PAGE_BYTES,
+    PLUGIN_TOPIC, RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC,
+    ServerHello, Stride, UNENCRYPTED_PEERS_TOPIC, Unflushed, range_version_mismatch,
 };
 
 use super::Counters;
@@ -22,6 +22,7 @@ use super::grants::{lost, read_only, still_good};
 use super::inbox::{Message, MessageSink, SideChannel, Ticket};
 use super::incoming_writes::{Landing, Target};
 use super::server_state::Shared;
+use super::strided_writes::StridedLanding;
 use super::without_rdma::RESERVED_TOPICS;
 use crate::cache::serving::CacheSession;
 use crate::{Compression, Extent, Keys, PageState, PeerIdentity};
@@ -223,6 +224,7 @@ impl Session {
                 }
                 let supported = FEATURES_ALWAYS
                     | FEATURE_POSTCARD
+                    | FEATURE_STRIDES
                     | if shared.duplexes.is_open() { FEATURE_DUPLEX } else { 0 }
                     | if identity.compression == Compression::Off { 0 } else { FEATURE_COMPRESSION }
                     | if identity.has_checksums && !self.is_encrypted { FEATURE_CHECKSUMS } else { 0 };
@@ -429,7 +431,11 @@ impl Session {
         if target.extent.is_on_gpu() {
             return Err(Refusal::new(Code::NotSupported, "GPU memory cannot be filled; send the bytes"));
         }
-        Landing::new(target).fill(header.tag.to_le_bytes())?;
+        let pattern = header.tag.to_le_bytes();
+        match target.stride {
+            Some(stride) => StridedLanding::new(target, stride).fill(pattern)?,
+            None => Landing::new(target).fill(pattern)?,
+        }
         Counters::add(&shared.counters.writes, 1);
         Ok(Answer::reply(header.request, Vec::new()))
     }
@@ -441,13 +447,14 @@ impl Session {
         }
         drop(extent.gate.enter(handle.generation)?);
         Counters::add(&extent.requested_bytes, header.length);
+        let stride = header.flags.has(Flags::STRIDED).then(|| checked_stride(header, &extent)).transpose()?;
         let ranges =
             if header.count == 0 { vec![Range { offset: header.offset, length: header.length }] } else { ranges };
         for range in &ranges {
             if range.length == 0 {
                 return Err(Refusal::new(Code::OutOfRange, "a write must cover at least one byte"));
             }
-            extent.part(*range)?;
+            extent.part(stride.map_or(*range, |stride| stride.covered(*range)))?;
         }
         let writer = (handle.writer, handle.epoch);
         extent.check_writer(writer.0, writer.1)?;
@@ -455,8 +462,24 @@ impl Session {
             extent.has_followers.store(true, Ordering::SeqCst);
         }
         let backlogs = handle.is_shared.then(|| Arc::clone(&shared.store.backlogs));
-        Ok(Target { extent, generation: handle.generation, ranges, writer, backlogs })
+        Ok(Target { extent, generation: handle.generation, ranges, stride, writer, backlogs })
     }
+}
+
+/// The stride of a write that has one.
+fn checked_stride(header: &Header, extent: &Extent) -> Result<Stride, Refusal> {
+    let stride = Stride::decode(header.offset)?;
+    if header.count == 0 {
+        return Err(Refusal::new(Code::OutOfRange, "a strided write needs a list of ranges"));
+    }
+    // The other connections of this loop wait meanwhile.
+    if header.length > stride.bytes_within(STRIPE_BYTES) {
+        return Err(Refusal::new(Code::TooLarge, format!("a strided write can cover at most {STRIPE_BYTES} bytes")));
+    }
+    if extent.is_on_gpu() {
+        return Err(Refusal::new(Code::NotSupported, "GPU memory takes no strided writes; send a range for each run"));
+    }
+    Ok(stride)
 }
 
 /// Builds a sparse answer: a bitmap of the zero pages, and the memory of the others.
