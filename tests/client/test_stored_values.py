@@ -200,3 +200,24 @@ def test_extreme_values_are_stored_or_refused_clearly() -> None:
         deep = [deep]
     with pytest.raises(ValueError, match="nested too deeply"):
         stored(deep)
+
+
+def test_containers_of_0_5_with_a_node_for_each_item_are_read() -> None:
+    content = (
+        b"WEFTVAL1c\0\0\0\0\0\0\0\x93\xa4dict\x92\x92\xa5plain\xa1a\x92\xa5plain\xa1b\x92\x92\xa4list\x94\x92\xa5plain"
+        b"\x01\x92\xa5plain\xcb@\x04\0\0\0\0\0\0\x92\xa5plain\xc0\x92\xa5plain\xa1x\x93\xa4dict\x91\x92\xa5plain\xa1c"
+        b"\x91\x92\xa5plain\xc3"
+    )
+    assert loaded(content.ljust(128, b"\0")) == {"a": [1, 2.5, None, "x"], "b": {"c": True}}
+
+
+def test_plain_items_get_no_node_of_their_own() -> None:
+    assert stored(list(range(1_000))).count(b"plain") == stored(dict.fromkeys(TEXTS, 0.5)).count(b"plain") == 1
+
+
+@pytest.mark.parametrize(
+    "item", [None, True, 1.0, -0.0, "ü", 2**64 - 1, 2**64, -(2**63), -(2**63) - 1, "\udcff", np.float64(1), (1,), b"x"]
+)
+def test_items_of_lists_and_dicts_keep_their_types(item: Any) -> None:
+    for value in ([2, item], {item: 2}, {2: item}):
+        assert repr(round_trip(value)) == repr(value)

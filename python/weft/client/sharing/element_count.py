@@ -5,7 +5,6 @@ manifest.
 """
 
 from collections import OrderedDict
-from itertools import chain
 from typing import Any, Final
 
 from weft.model.errors import BadArgument
@@ -37,8 +36,10 @@ class ElementCounter:
         self._counted.append(container)
         self._counts[id(container)] = 0  # It may contain itself.
         count = len(container)
-        for item in chain(container, container.values()) if isinstance(container, dict) else container:
-            if type(item) in _CONTAINERS:
-                count += self._count(item)
+        for items in (container, container.values()) if isinstance(container, dict) else (container,):
+            if not _CONTAINERS.isdisjoint(map(type, items)):
+                for item in items:
+                    if type(item) in _CONTAINERS:
+                        count += self._count(item)
         self._counts[id(container)] = count
         return count

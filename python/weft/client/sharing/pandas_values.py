@@ -8,7 +8,7 @@ import numpy as np
 import pandas as pd
 
 from weft.client.sharing.pandas_extensions import extension_array, extension_parts
-from weft.client.sharing.stored_form import Node, Packer, Unpacker, UnsupportedValueError, is_utf8
+from weft.client.sharing.stored_form import Node, Packer, Unpacker, UnsupportedValueError
 
 _MASKED: Final = {
     "b": pd.arrays.BooleanArray,
@@ -16,8 +16,6 @@ _MASKED: Final = {
     "i": pd.arrays.IntegerArray,
     "u": pd.arrays.IntegerArray,
 }
-_PLAIN: Final = frozenset({str, float, bool, type(None)})
-"""The types of objects that a manifest holds as they are."""
 
 
 def pack(value: Any, packer: Packer) -> Node:
@@ -109,7 +107,7 @@ def _pack_column(column: Any, packer: Packer) -> Node:
     if isinstance(dtype, np.dtype) and not dtype.hasobject:
         return ["numpy", packer.node(column.to_numpy())]
     if isinstance(dtype, np.dtype):
-        return ["objects", _pack_objects(column.to_numpy().tolist(), packer)]
+        return ["objects", packer.node(column.to_numpy().tolist())]
     if isinstance(dtype, pd.CategoricalDtype):
         return ["categorical", packer.node(array.codes), packer.node(dtype.categories), bool(dtype.ordered)]
     if type(array) in _MASKED.values():
@@ -120,13 +118,7 @@ def _pack_column(column: Any, packer: Packer) -> Node:
     if (table := _as_table(array)) is not None:
         return ["extension", packer.node(table)]
     values, description = extension_parts(array)
-    node = _pack_objects(values, packer) if type(values) is list else packer.node(values)
-    return ["numpy", packer.with_state("pandas", node, extension=description)]
-
-
-def _pack_objects(items: list[Any], packer: Packer) -> Node:
-    is_plain = set(map(type, items)) <= _PLAIN and all(is_utf8(item) for item in items if type(item) is str)
-    return ["plain", items] if is_plain else packer.node(items)
+    return ["numpy", packer.with_state("pandas", packer.node(values), extension=description)]
 
 
 def _series(node: Node, unpacker: Unpacker) -> Any:

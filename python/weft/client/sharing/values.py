@@ -8,11 +8,15 @@ import pickle
 import sys
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date
 from decimal import Decimal
 from importlib import import_module
+from itertools import chain
+from types import NoneType
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 
 from weft.client.arrays.assigned_value import contiguous_parts
@@ -34,6 +38,7 @@ _LIBRARIES: Final = {"pandas": "pandas_values", "polars": "arrow_values", "pyarr
 """The module with `pack`, `unpack` and `restore` for each optional library, whose name begins its kinds of nodes."""
 _SEQUENCES: Final[dict[str, type]] = {"list": list, "tuple": tuple}
 _MAPPINGS: Final[dict[str, type]] = {"dict": dict, "OrderedDict": OrderedDict}
+_PLAIN_TYPES: Final = frozenset({NoneType, bool, int, float, str})
 _TEXTS: Final[dict[str, Callable[[str], object]]] = {
     "int": int,
     "hex": lambda text: int(text, 16),
@@ -126,6 +131,16 @@ def value_of(node: Node, unpacker: Unpacker) -> Any:
     raise BadArgument(f"this version does not know values of kind {kind!r}; upgrade Weft")
 
 
+def _plain_node(container: list[Any] | dict[Any, Any]) -> Node | None:
+    """The node of a container whose items the manifest can hold as they are, which spares each a node of its own."""
+    items = chain(container, container.values()) if isinstance(container, dict) else container
+    if _PLAIN_TYPES.issuperset(map(type, items)):
+        # Large integers, surrogates and strings of 4 GiB cannot be encoded.
+        with suppress(OverflowError, UnicodeEncodeError, msgspec.EncodeError):
+            return ["plain", msgspec.Raw(msgspec.msgpack.encode(container))]
+    return None
+
+
 def _pack(value: Any, packer: Packer) -> Node:
     kind = type(value)
     if kind is str and not is_utf8(value):
@@ -138,6 +153,8 @@ def _pack(value: Any, packer: Packer) -> Node:
         return ["hex", hex(value)]
     if kind in (int, complex, date, Decimal):
         return [kind.__name__, str(value)]
+    if kind in (list, dict) and (node := _plain_node(value)) is not None:
+        return node
     if kind in _SEQUENCES.values():
         return [kind.__name__, list(map(packer.node, value))]
     if kind in _MAPPINGS.values():
