@@ -24,10 +24,12 @@ from tests.agent.local_cluster import (
 from weft.agent.node import Agent
 from weft.agent.status_log import StatusLog
 from weft.api.client.call import ApiCall
+from weft.api.client.coordinator_api import CoordinatorApi
 from weft.api.client.flow import Flow
 from weft.api.client.retry import perform
 from weft.api.client.system_clock import AsyncSystemClock
 from weft.api.cluster import ClusterDestroyedBody
+from weft.api.heartbeat import BeatBody, BeatReply
 from weft.coordinator.writer.writer import internal_cause
 from weft.dataplane import PeerDistance, RdmaRecord
 from weft.model.commands import FoundCluster
@@ -105,6 +107,24 @@ async def test_planned_region_becomes_ready(local: LocalCluster) -> None:
     region = await local.ask(local.questions.ready_region("scratch"))
     assert region.state == "ready"
     assert sum(a.memory.held.values()) == sum(b.memory.held.values()) == 4 * MIB
+
+
+async def test_short_reservation_is_reported_by_the_next_heartbeat(
+    local: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weft.agent.heartbeats._SHORT_STEPS_S", DEADLINE_S)
+    await local.start("a")
+    beat, reported = CoordinatorApi.beat, []
+
+    def recording(api: CoordinatorApi, node_id: str, body: BeatBody) -> Flow[BeatReply]:
+        reported.append((body.generation, len(body.observations.extents)))
+        return beat(api, node_id, body)
+
+    monkeypatch.setattr(CoordinatorApi, "beat", recording)
+    await local.ask(local.questions.plan_region("scratch", 2 * MIB))
+    await local.ask(local.questions.ready_region("scratch"))
+
+    assert {extents for generation, extents in reported if generation == reported[-1][0]} == {1}
 
 
 async def test_region_fails_when_lender_has_no_memory(local: LocalCluster) -> None:

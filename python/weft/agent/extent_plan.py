@@ -139,6 +139,11 @@ class Holdings:
         return self.generation != self._target_generation
 
     @property
+    def is_reserving(self) -> bool:
+        """Whether a reservation is under way or due."""
+        return bool(self._under_way) or self.next_reservation() is not None
+
+    @property
     def reserved_bytes(self) -> int:
         """The memory that is reserved now."""
         return sum(held.size_bytes for held in self._held.values() if held.state != "failed")

@@ -17,6 +17,7 @@ from weft.model.constants import ERROR_LENGTH_MAX
 from weft.model.errors import ExtentLost, UnknownHandle, WeftError
 from weft.model.ids import RegionId
 from weft.model.sizes import format_size
+from weft.runtime.waiting import wait_for_first
 
 # A fence waits for transfers under older grants to end. If they do not within its deadline, it is repeated after this
 # pause.
@@ -41,6 +42,7 @@ class ReservationWorker:
         self._fences_due = asyncio.Event()
         self._reservations_due = asyncio.Event()
         self._copies_due = asyncio.Event()
+        self._step_ended = asyncio.Event()
         self._is_paused = False
         self._steps_running = 0
 
@@ -53,6 +55,16 @@ class ReservationWorker:
         self._fences_due.set()
         self._reservations_due.set()
         self._copies_due.set()
+
+    async def await_steps(self, timeout_s: float) -> None:
+        """Wait until the fences and reservations of the target are done, or for `timeout_s`."""
+
+        async def done() -> None:
+            while self._holdings.behind or self._holdings.is_reserving:
+                self._step_ended.clear()
+                await self._step_ended.wait()
+
+        await wait_for_first(done(), self._clock.sleep(timeout_s))
 
     async def pause(self) -> bool:
         """Finish the running fence and reservation, and begin no others. Returns False if that takes too long."""
@@ -76,6 +88,7 @@ class ReservationWorker:
             yield
         finally:
             self._steps_running -= 1
+            self._step_ended.set()
 
     async def run_fences(self) -> None:
         """Carry out fences and releases until cancelled."""

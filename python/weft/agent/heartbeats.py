@@ -55,6 +55,8 @@ from weft.model.followers import ExtentKey
 from weft.model.ids import Generation, Incarnation, NodeId, format_incarnation, parse_incarnation
 from weft.runtime.waiting import wait_for_first
 
+# Small extents are reserved within this time. A heartbeat sent meanwhile would be cancelled, which costs a connection.
+_SHORT_STEPS_S = 0.05
 # While this node still works on its target, the coordinator answers each heartbeat at once, with the target that the
 # node already has. So the next heartbeat waits for a change here, for at most this long.
 _BUSY_S = 1.0
@@ -252,8 +254,11 @@ class HeartbeatSender:
             self._followed_generation = reply.generation
             followers = {(one.region_id, one.index): one.followers for one in reply.extents if one.followers}
             self._memory.follow(followers, self._report_settled)
+        is_busy = self._holdings.is_reserving
         if self._holdings.aim(Generation(reply.generation), wanted):
             self._reservation_worker.wake()
+            if not is_busy:
+                await self._reservation_worker.await_steps(_SHORT_STEPS_S)
         if reply.peers is None and reply.endpoints_version != self._endpoints_version:
             self._peers_version = 0
             self._learn(listed := await self._runner.ask(self._directory.refresh(self._coordinator)))
