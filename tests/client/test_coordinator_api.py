@@ -1,11 +1,15 @@
 """Operations of several requests: finding or planning a region, and waiting until it is ready."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from tests.client.fakes import FakeClock, ScriptedHttp, answer, perform, refusal, region_body
 from weft.api.client.coordinator_api import CoordinatorApi
+from weft.api.client.flow import Flow
 from weft.api.client.interfaces import Request, Response
-from weft.model.errors import BadArgument, RegionNotFound, RegionNotReady, RegionSealed, TimedOut
+from weft.model.errors import BadArgument, NotSupported, RegionNotFound, RegionNotReady, RegionSealed, TimedOut
+from weft.model.version import VERSION
 
 ABSENT = refusal("REGION_NOT_FOUND", "no region scratch", 404)
 MIB = 1 << 20
@@ -103,3 +107,15 @@ def test_wait_for_region_is_limited_by_size() -> None:
     with pytest.raises(TimedOut, match="160 s"):
         perform(CoordinatorApi().ready_region("scratch"), ScriptedHttp(*[planned] * 100), clock)
     assert clock.at_s == pytest.approx(1165, abs=6)
+
+
+@pytest.mark.parametrize("field", ["seals", "wait_ms"])
+def test_coordinator_without_a_field_is_named_with_both_versions(field: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def health() -> Flow[SimpleNamespace]:
+        yield from ()
+        return SimpleNamespace(version="0.4.9")
+
+    monkeypatch.setattr(api := CoordinatorApi(), "health", health)
+    request = api.publish("staged", "v") if field == "seals" else api.release_region("v", force=False)
+    with pytest.raises(NotSupported, match=rf"runs Weft 0\.4\.9, .* this program {VERSION}"):
+        perform(request, ScriptedHttp(refusal("INVALID_FIELD", "no such field", 422, field=field)))

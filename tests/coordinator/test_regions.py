@@ -382,3 +382,27 @@ async def test_name_that_no_url_can_address_is_refused(client: ApiClient, name: 
     bodies = {"/regions": {"name": name, "size_bytes": 4096}, "/caches": {"name": name}, "/nodes": node_body(name)}
     for path, body in bodies.items():
         assert "no URL could address it" in (await client("POST", path, body)).text
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+async def test_deletion_is_released_only_if_every_lender_confirms_it(client: ApiClient, is_silent: bool) -> None:
+    first, second = FakeLender(client, "a"), FakeLender(client, "b")
+    await client.create_cluster(first, second)
+    await client.create_ready_region("r", 2, first, second)
+    if is_silent:
+        client.clock.advance(10_001)
+        await first.send_heartbeat()
+    deleting = client.ok("DELETE", "/regions/r?wait_ms=5000")
+    reply = await client.advance_until_done(deleting, first, *([] if is_silent else [second]))
+    assert reply["is_released"] is not is_silent
+    assert (await client("GET", "/regions/r")).status_code == 404
+
+
+@pytest.mark.parametrize("temporary", [True, False])
+async def test_publishing_seals_only_a_temporary_array(client: ApiClient, lender: FakeLender, temporary: bool) -> None:
+    array = {"label": "dict", "shape": []}
+    await client.ok("POST", "/regions", {"name": "r", "size_bytes": 64, "temporary": temporary, "array": array})
+    await lender.report_extents()
+    reply = (await client("POST", "/regions/r/publish", {"alias": "v", "seals": True})).json()
+    assert (reply.get("alias"), reply.get("code")) == (("v", None) if temporary else (None, "REGION_NOT_SEALED"))
+    assert (await client.ok("GET", "/regions/r"))["sealed"] is temporary

@@ -43,10 +43,15 @@ class ArrayGrant(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PublishBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The name under which a shared value or a loaded array is found, and whether to fail if another has it."""
+    """The name under which a shared value or a loaded array is found, and whether to fail if another has it.
+
+    With `seals`, a temporary array that was never mapped is sealed first. That does not wait for its lenders, so all of
+    its writes must have returned.
+    """
 
     alias: RegionNameText
     keeps_existing: bool = False
+    seals: bool = False
 
 
 ARRAYS: Final[tuple[Route, ...]] = (

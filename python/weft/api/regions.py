@@ -166,10 +166,11 @@ class WaitQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     wait_ms: WaitMs = 0
 
 
-class ForceQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Whether to close open attachments first."""
+class DeletionQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Whether to close open attachments first, and how long to wait until the lenders have released the region."""
 
     force: bool = False
+    wait_ms: WaitMs = 0
 
 
 class ReplicaInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -273,10 +274,11 @@ class RegionList(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RegionDeleting(msgspec.Struct, frozen=True, kw_only=True):
-    """The region is being deleted."""
+    """The region is being deleted. After a wait, `is_released` tells whether all its lenders have confirmed its end."""
 
     status: Literal["deleting"] = "deleting"
     name: str
+    is_released: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class AttachmentOpenedBody(msgspec.Struct, frozen=True, kw_only=True):
@@ -401,7 +403,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="DELETE",
         path="/regions/{name}",
         summary="Delete a region. It is removed once every live lender has released it.",
-        query=ForceQuery,
+        query=DeletionQuery,
         reply=RegionDeleting,
         errors=(*REGION_ERRORS, errors.RegionInUse, *WRITE_ERRORS),
     ),

@@ -29,6 +29,7 @@ from weft.client.connection.security import configure_tls, current_secret, secre
 from weft.client.connection.session import Session
 from weft.client.objects.object_transfers import Objects
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
+from weft.client.regions.idle_channels import close_idle_channels
 from weft.client.regions.more_replicas import with_replicas
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_space
@@ -299,7 +300,7 @@ class Cluster(Session):
         """
         if (info := self._named(name)) is not None:
             with suppress(RegionNotFound):
-                Region(self, info).delete(force=force)
+                Region(self, info)._delete(force=force)  # noqa: SLF001 - it was just fetched.
         elif not missing_ok:
             raise RegionNotFound(f"there is no array or shared value {name!r}", region=name)
 
@@ -552,6 +553,7 @@ class Cluster(Session):
     def close(self) -> None:
         """Flush and release open attachments, and close the connections."""
         vars(self).pop("_array_link", None)
+        close_idle_channels(self)
         super().close()
 
     def __reduce__(self) -> tuple[object, ...]:

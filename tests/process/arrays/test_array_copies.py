@@ -26,7 +26,6 @@ def test_copy_gives_way_to_paging(
     monkeypatch.setattr(local_view, "report_machine", lambda: {"kernel_faults": False})
     monkeypatch.setattr(local_view, "measure_memory", lambda: next(readings))
     monkeypatch.setattr(local_view, "_CHUNK_BYTES", 8 * MIB)
-    monkeypatch.setattr(publishing, "_COPIED_BYTES_MAX", 0)
     monkeypatch.setattr(publishing, "paged_view", lambda *_: pytest.fail("paged"))
     if is_paged:
         with pytest.raises(pytest.fail.Exception, match="paged"):

@@ -169,6 +169,7 @@ def test_delete_returns_when_another_program_reuses_the_name(pool: Pool, monkeyp
             other.array("x", MIB)
         return await_deletion(*arguments, **named)
 
+    monkeypatch.setattr("weft.api.client.coordinator_api._RELEASE_MS", 0)  # As if a lender were slow.
     monkeypatch.setattr(coordinator, "await_deletion", await_after_reuse)
     region.delete()
     monkeypatch.undo()

@@ -73,6 +73,8 @@ TIMEOUT_S = 2 * REQUEST_MS_MAX / 1000
 ATTACH_TIMEOUT_S = 3 * ATTACH_MS_MAX / 1000
 # The longest single wait; shorter than the idle timeout of proxies.
 _WAIT_MS = 5_000
+# How long a deletion waits at the coordinator. The caller fences lenders that take longer.
+_RELEASE_MS = 250
 # How often to check whether a deleted region is gone. Lenders release the memory with their next heartbeat, which comes
 # at once.
 _DELETION_PAUSE_S = 0.05
@@ -223,15 +225,22 @@ class CoordinatorApi:
         return self._plan(body, None)
 
     def _plan(self, body: RegionBody, timeout_s: float | None) -> Flow[RegionInfo]:
+        planning = self._ask("plan_region", RegionInfo, timeout_s, body=body)
+        if body.replicas != "default":
+            return planning
+        return self._needing(planning, "replicas", "default replicas", ", or set WEFT_REPLICAS")
+
+    def _needing[T](self, request: Flow[T], field: str, feature: str, alternative: str = "") -> Flow[T]:
+        """Send a request with a `field` that older coordinators refuse. Raises NotSupported with both versions then."""
         try:
-            return (yield from self._ask("plan_region", RegionInfo, timeout_s, body=body))
+            return (yield from request)
         except InvalidField as error:
-            if body.replicas != "default" or error.facts.get("field") != "replicas":
+            if error.facts.get("field") != field:
                 raise
-            health = yield from self.health(timeout_s)
+            health = yield from self.health()
             raise NotSupported(
-                f"the coordinator runs Weft {health.version}, without default replicas, and this program "
-                f"{VERSION}; upgrade the coordinator, or set WEFT_REPLICAS"
+                f"the coordinator runs Weft {health.version}, without {feature}, and this program {VERSION}; upgrade "
+                f"the coordinator{alternative}"
             ) from None
 
     def add_replicas(self, name: str, replicas: int) -> Flow[RegionInfo]:
@@ -243,9 +252,10 @@ class CoordinatorApi:
         return self._ask("grant_array", ArrayGrant, None, name, body=body, wait_ms=_WAIT_MS if body.failed else 0)
 
     def publish(self, name: str, alias: str, *, keeps_existing: bool = False) -> Flow[RegionInfo]:
-        """Give a sealed region an alias, which it takes from an earlier shared value. Raises RegionExists."""
-        body = PublishBody(alias=alias, keeps_existing=keeps_existing)
-        return self._ask("publish_region", RegionInfo, None, name, body=body)
+        """Seal a temporary array, and give it an alias, which it takes from an earlier one. Raises RegionExists."""
+        body = PublishBody(alias=alias, keeps_existing=keeps_existing, seals=True)
+        publishing = self._ask("publish_region", RegionInfo, None, name, body=body)
+        return self._needing(publishing, "seals", "publishing in one request")
 
     def find_or_plan_region(
         self,
@@ -297,6 +307,10 @@ class CoordinatorApi:
         Raises RegionNotReady with the lenders' reason when they could not, and TimedOut.
         """
         found = yield from self.region(name)
+        return (yield from self.await_ready(name, found, timeout_s))
+
+    def await_ready(self, name: str, found: RegionInfo, timeout_s: float | None = None) -> Flow[RegionInfo]:
+        """As `ready_region`, for a region that was just planned or `found`."""
         limit_s = reserve_ms_max(found.size_bytes) / 1000 if timeout_s is None else timeout_s
         deadline_s = (yield from now()) + limit_s
         while found.state == "planned":
@@ -370,6 +384,12 @@ class CoordinatorApi:
     def delete_region(self, name: str, *, force: bool = False, timeout_s: float | None = None) -> Flow[RegionDeleting]:
         """Delete a region; with `force`, closes its attachments first."""
         return self._ask("delete_region", RegionDeleting, timeout_s, name, query=_given(force=force))
+
+    def release_region(self, name: str, *, force: bool) -> Flow[RegionDeleting]:
+        """As `delete_region`, and wait a moment for the lenders to release it."""
+        query = _given(force=force, wait_ms=_RELEASE_MS)
+        deleting = self._ask("delete_region", RegionDeleting, None, name, query=query, wait_ms=_RELEASE_MS)
+        return self._needing(deleting, "wait_ms", "waiting for deletions")
 
     def define_cache(self, name: str, size_bytes: int | None, timeout_s: float | None = None) -> Flow[CacheInfo]:
         """Create a cache if there is none of that name, and give it the size."""

@@ -34,9 +34,9 @@ def open_array(
     """See `Cluster.array`."""
     dtype = None if dtype is None else numpy_dtype(dtype)
     if shape is None:
-        info = find_array(session, name, dtype)
+        info, is_new = find_array(session, name, dtype), False
     else:
-        info = find_or_create_array(session, name, shape, dtype, replicas, temporary=temporary)
+        info, is_new = find_or_create_array(session, name, shape, dtype, replicas, temporary=temporary)
     if temporary and not info.temporary:
         raise BadArgument(f"{name!r} exists and is not temporary; omit `temporary`, or choose another name")
     keep_alive = KeepAlive(session, info.name) if info.temporary else None
@@ -48,7 +48,8 @@ def open_array(
     if shape is not None and info.state == "ready" and not info.sealed:
         # Its creator may have died before this. If it cannot be written now, `seal` writes the header.
         with suppress(RegionSealed, AttachmentConflict):
-            link.write((0, [], len(header)), 0, memoryview(header))
+            writer = ArrayLink(session, link.key, brief=True) if is_new else link
+            writer.write((0, [], len(header)), 0, memoryview(header))
     return Array(link, description, keep_alive)
 
 

@@ -96,6 +96,13 @@ def local_copy(
     return copy
 
 
+def small_copy(session: Session, region: Region) -> NDArray[np.uint8]:
+    """A copy of a small region, in one read and without an attachment. Raises if it is deleted meanwhile."""
+    copy = np.empty(region.size_bytes, np.uint8)
+    ArrayLink(session, RegionKey.of(region.info), brief=True).read((0, [], len(copy)), 0, copy.data)
+    return copy
+
+
 def _fill(session: Session, region: Region, copy: NDArray[np.uint8], goes_on: Callable[[int], bool]) -> bool:
     """Read the last bytes of a region. Returns False if `goes_on`, given the bytes so far, has stopped that."""
     with closing(KeepAlive(session, region.name)), progress(f"reading {region.name}", len(copy)) as advance:

@@ -50,8 +50,8 @@ def find_array(session: Session, name: str, dtype: DTypeLike | None) -> RegionIn
 
 def find_or_create_array(
     session: Session, name: str, shape: ShapeLike, dtype: DTypeLike | None, replicas: Replicas, *, temporary: bool
-) -> RegionInfo:
-    """The region of an array, which is created unless it exists. A new one is of float64 unless told otherwise."""
+) -> tuple[RegionInfo, bool]:
+    """The region of an array, and whether this has created it. A new one is of float64 unless told otherwise."""
     element, lengths = _normalized(shape, dtype)
     description, size_bytes = describe_array(element, lengths)
     for attempts_left in reversed(range(_PLANS_MAX)):
@@ -59,7 +59,7 @@ def find_or_create_array(
             info = session.ask(session.coordinator.region_after_deletion(name))
         except RegionNotFound:
             with suppress(RegionExists):
-                return create_region(session, name, size_bytes, description, replicas, temporary=temporary)
+                return create_region(session, name, size_bytes, description, replicas, temporary=temporary), True
         else:
             if info.array is None or info.state not in ("planned", "failed"):
                 break
@@ -71,7 +71,7 @@ def find_or_create_array(
             if not attempts_left:
                 raise
             time.sleep(_PAUSE_S)
-    return _checked(info, name, lengths, None if dtype is None else element)
+    return _checked(info, name, lengths, None if dtype is None else element), False
 
 
 def create_region(
@@ -83,7 +83,7 @@ def create_region(
     for _ in range(_PLANS_MAX):
         info = _plan(session, name, size_bytes, description, replicas, temporary=temporary)
         try:
-            return session.ask(session.coordinator.ready_region(name))
+            return session.ask(session.coordinator.await_ready(name, info))
         except RegionNotReady as error:
             if error.facts.get("state") != "failed":
                 raise

@@ -24,12 +24,14 @@ from weft.client.regions.deletion import fence_deleted
 from weft.client.regions.holder_lock import HolderLock, region_key
 from weft.client.regions.region import Region
 from weft.model.array import ArrayDescription
-from weft.model.errors import RegionExists, RegionNotFound
+from weft.model.errors import RegionExists, RegionNotFound, WeftError
 from weft.model.ids import parse_region_name
 from weft.model.region import Replicas
 
 Replaces = Literal["nothing", "value", "array or value"]
 
+SMALL_BYTES_MAX: Final = 1 << 20
+"""A region of this size is transferred in one request, which is over long before a lease would need a renewal."""
 _STAGED_NAME: Final = re.compile(r"shared/[^/]*-[0-9a-f]{16}")
 
 
@@ -67,17 +69,17 @@ def staged(
     Until then it is temporary, so it is deleted if the block fails or this process dies.
     """
     unique = f"shared/{name.rpartition('/')[2][:96]}-{secrets.token_hex(8)}"
-    lock = HolderLock(region_key(unique))
+    lock, is_small = HolderLock(region_key(unique)), size_bytes <= SMALL_BYTES_MAX and description.descr is None
     try:
         info = create_region(session, unique, size_bytes, description, replicas, temporary=True)
-        keep_alive = KeepAlive(session, unique)
+        keep_alive = None if is_small else KeepAlive(session, unique)
     except BaseException:
         lock.abandon()
         raise
-    lock.release()
-    with closing(keep_alive):
-        yield ArrayLink(session, RegionKey.of(info))
-        session.ask(session.coordinator.seal(unique))
+    if keep_alive is not None:
+        lock.release()
+    with _discarded_after_failure(session, unique, lock) if keep_alive is None else closing(keep_alive):
+        yield ArrayLink(session, RegionKey.of(info), brief=is_small)
         # Only an alias can be moved atomically.
         old = check_name(session, name, replaces) if replaces == "array or value" else None
         if old is not None and old.alias is None:
@@ -85,6 +87,22 @@ def staged(
         session.ask(session.coordinator.publish(unique, name, keeps_existing=replaces == "nothing"))
         if old is not None and old.alias is not None and _is_deleted(session, old):
             fence_deleted(session, old)
+
+
+@contextmanager
+def _discarded_after_failure(session: Session, name: str, lock: HolderLock) -> Iterator[None]:
+    """Stands in for an attachment to a staged region. The `lock` of its name shows whether this process has died."""
+    try:
+        yield
+    except BaseException:
+        # The end of an attachment deletes it only if it is temporary. A request that timed out may have published it.
+        try:
+            KeepAlive(session, name).close()
+        except WeftError:
+            lock.abandon()
+        raise
+    finally:
+        lock.release()
 
 
 def _is_deleted(session: Session, replaced: RegionInfo) -> bool:

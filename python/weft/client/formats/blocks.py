@@ -76,6 +76,11 @@ def read_blocks(
     shape: Shape, dtype: np.dtype[Any], read: ReadInto, block: Shape | None = None, inner_axes: Sequence[int] = ()
 ) -> Iterator[Block]:
     """Read each block into one of two buffers. By default, the blocks together are the elements in C order."""
+    if block is None and 0 < math.prod(shape) <= block_count(dtype):
+        index, into = tuple(slice(0, length) for length in shape), np.empty(shape, dtype)
+        read(index, into)
+        yield index, into
+        return
     block = block_shape(shape, block_count(dtype)) if block is None else block
     buffers = cycle(np.empty(math.prod(block), dtype) for _ in range(2))
     for index in block_indices(shape, block, inner_axes):

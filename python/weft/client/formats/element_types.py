@@ -7,6 +7,7 @@ NumPy understands once that package is imported.
 import ast
 import re
 import sys
+from functools import lru_cache
 from importlib import import_module
 from tokenize import TokenError
 from typing import Any, Final
@@ -29,6 +30,8 @@ BAD_LITERAL: Final = (
 )
 """What NumPy and `ast` raise for a bad header. Python's parser reports deep nesting as a MemoryError."""
 _ML_NAME: Final = r"bfloat16|float[468]_e\w+|u?int[124]"
+_literal: Final = lru_cache(32)(ast.literal_eval)
+"""The arrays of a value have few dtypes. Those are not cached themselves, because a program can rename their fields."""
 
 
 def descr_of(dtype: np.dtype[Any]) -> str:
@@ -81,7 +84,7 @@ def dtype_of(descr: str) -> np.dtype[Any]:
     """The dtype of a stored literal. Raises BadArgument if there is none, or if its elements would be addresses."""
     import_types_in(f"'descr': {descr}")
     try:
-        dtype: np.dtype[Any] = descr_to_dtype(ast.literal_eval(descr))
+        dtype: np.dtype[Any] = descr_to_dtype(_literal(descr))
     except BAD_LITERAL as error:
         raise BadArgument(f"{descr} is not a dtype of this version of NumPy: {error}") from None
     if dtype.hasobject:

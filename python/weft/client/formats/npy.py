@@ -105,13 +105,18 @@ def write_npz(sources: Mapping[str, BlockSource], write: Write) -> None:
 
 def write_elements(source: BlockSource, write: Write) -> None:
     """Write the bytes of each block while the next is read."""
-    with closing(prefetched(source.blocks())) as blocks:
+    is_one_block = math.prod(source.shape) <= block_count(source.dtype)
+    with nullcontext(source.blocks()) if is_one_block else closing(prefetched(source.blocks())) as blocks:
         for _, block in blocks:
             write(bytes_of(block).data)
 
 
 def read_block(file: BinaryIO, first_byte: int, shape: Shape, index: Index, into: NDArray[Any]) -> None:
     """Read a block of the C-ordered array that begins at `first_byte`."""
+    if into.shape == shape:
+        file.seek(first_byte)
+        read_exactly(file, into)
+        return
     strides = [into.itemsize * math.prod(shape[axis + 1 :]) for axis in range(len(shape))]
     first_byte += sum(part.start * stride for part, stride in zip(index, strides, strict=True))
     outer_axes = max((axis for axis, length in enumerate(shape) if into.shape[axis] != length), default=0)

@@ -22,6 +22,7 @@ from weft.api.regions import ExtentInfo, LayoutInfo, RegionInfo
 from weft.client.connection.endpoint import transport_settings
 from weft.client.connection.local_nodes import prefer_loopback
 from weft.client.connection.session import Session
+from weft.client.regions.idle_channels import idle_channels
 from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import LenderTransports
 from weft.dataplane import ArrayAccess, ArrayChannel
@@ -41,6 +42,7 @@ from weft.model.errors import (
     TimedOut,
     Unavailable,
     Unreachable,
+    UnsupportedVersion,
     WeftError,
 )
 from weft.model.version import VERSION
@@ -114,13 +116,15 @@ class _Failures:
 class ArrayLink:
     """One process's access to an array. Threads may share it.
 
-    One that `repairs` may write to a sealed array, and raises RegionNotSealed once that has been unsealed.
+    One that `repairs` may write to a sealed array, and raises RegionNotSealed once that has been unsealed. One that is
+    `brief` is for a few small operations: it borrows its connections, and writes to every replica itself, in no order.
     """
 
-    def __init__(self, session: Session, key: RegionKey, *, repairs: bool = False) -> None:
+    def __init__(self, session: Session, key: RegionKey, *, repairs: bool = False, brief: bool = False) -> None:
         self._session = session
         self.key = key
         self._repairs = repairs
+        self._is_brief = brief
         self.bytes_per_s = 0.0
         """The bandwidth of the last large transfer; 0 before the first."""
         self.inherit()
@@ -196,8 +200,11 @@ class ArrayLink:
 
     def _attempt[T](self, operation: Callable[[ArrayChannel, _Access], T], writes: bool) -> T:
         self._session.follow_secret()
+        # Many arrays are read only once. Writes stay on this link's channels, which fence their failed predecessors.
+        borrows = self._is_brief or (self._access is None and not writes)
+        idle = idle_channels(self._session) if borrows else self._idle
         try:
-            channel = self._idle.pop()
+            channel = idle.pop()
         except IndexError:
             channel = ArrayChannel()
         try:
@@ -211,7 +218,7 @@ class ArrayLink:
                     failures = failures or _Failures()
                     access = self._recover(access, failure, failures)
         finally:
-            self._idle.append(channel)
+            idle.append(channel)
 
     def _measure(self, ranges: Ranges, size_bytes: int, began_s: float) -> None:
         if size_bytes >= _MEASURED_BYTES_MIN and ranges[2] >= _MEASURED_RUN_BYTES_MIN:
@@ -232,6 +239,9 @@ class ArrayLink:
         # A lender that is left out of a rotation refuses the signature instead, and is replaced like one that is down.
         if isinstance(failure, GrantForged) and "malformed" in failure.message:
             message = f"{node} runs an older version of Weft than this program's {VERSION}; upgrade it there"
+            raise NotSupported(message, node=node) from failure
+        if isinstance(failure, UnsupportedVersion) and "lacks a feature" in failure.message:
+            message = f"{node} runs Weft 0.5.0, without strided writes, and this program {VERSION}; upgrade it there"
             raise NotSupported(message, node=node) from failure
         if isinstance(failure, FlushInterrupted):
             # A connection remembers the refusal, and a repair changes the grant.
@@ -285,7 +295,11 @@ class ArrayLink:
     def _grant(self, failed: Sequence[str] = (), generation: int = 0) -> ArrayGrant:
         session, name = self.session, self.key.name
         body = ArrayGrantBody(
-            holder=session.holder, failed=list(failed), generation=generation, repair=self._repairs, forwards=True
+            holder=session.holder,
+            failed=list(failed),
+            generation=generation,
+            repair=self._repairs,
+            forwards=not self._is_brief,
         )
         granted = session.ask(session.coordinator.grant_array(name, body))
         if RegionKey.of(granted.region) != self.key:

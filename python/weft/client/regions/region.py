@@ -302,9 +302,15 @@ class Region(FixedAttributes):
         []
         """
         self.refresh()
-        self._ask_without_dead_holders(
-            lambda: self._session.coordinator.delete_region(self.name, force=force), ends_descendants=True
+        self._delete(force=force)
+
+    def _delete(self, *, force: bool) -> None:
+        """As `delete`, for a region whose `info` is current."""
+        deletion = self._ask_without_dead_holders(
+            lambda: self._session.coordinator.release_region(self.name, force=force), ends_descendants=True
         )
+        if deletion.is_released:
+            return
         fence_deleted(self._session, self._info)
         self._session.ask(self._session.coordinator.await_deletion(self.name, region_id=self._info.region_id))
 

@@ -1,26 +1,34 @@
-"""Publishes a table that does not fit into local memory, in the stored form of `arrow_values`.
+"""Publishes a table that need not fit into local memory, in the stored form of `arrow_values`.
 
-A region's size is fixed when it is created, and only decoding tells a column's. So the source is read twice.
+A region's size is fixed when it is created, and only decoding tells a column's. So a source is read twice, unless
+it is small enough to be kept.
 """
 
 from collections.abc import Iterator
 from contextlib import closing
-from typing import Any
+from functools import partial
+from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from weft.client.arrays.copying import progress
 from weft.client.arrays.staging import Replaces, staged
 from weft.client.connection.session import Session
-from weft.client.formats.blocks import prefetched
+from weft.client.formats import blocks
 from weft.client.formats.doubts import Doubt
 from weft.client.formats.location import WriteOnlyFile
 from weft.client.formats.tables import TableSource
+from weft.client.regions.array_link import ArrayLink
 from weft.client.sharing.arrow_values import compacted, unsafe_extension
-from weft.client.sharing.stored_form import Packer
+from weft.client.sharing.publishing import write_stored
+from weft.client.sharing.stored_form import Packer, Write
 from weft.client.sharing.values import node_of
 from weft.model.array import ArrayDescription
 from weft.model.region import Replicas
+
+_KEPT_BLOCKS_MAX: Final = 2
+"""A second reading would hold as many."""
 
 
 def store_table(
@@ -32,20 +40,38 @@ def store_table(
     if (extension := unsafe_extension(source.schema.serialize())) is not None:
         raise ValueError(f"it has the Arrow extension type {extension!r}, which may run code; store plain columns")
     rows, sizes = 0, [0] * (len(source.schema) + 1)
+    kept: list[list[Any]] = [[] for _ in sizes]
     for count, streams in _streams(source):
         rows += count
         sizes = [size + sum(map(len, pieces)) for size, pieces in zip(sizes, streams, strict=True)]
+        is_kept = sum(sizes) <= _KEPT_BLOCKS_MAX * blocks.BLOCK_BYTES
+        for earlier, pieces in zip(kept, streams, strict=True):
+            if is_kept:
+                earlier += pieces
+            else:
+                earlier.clear()
     packer = Packer(node_of, allow_pickle=False)
-    parts = list(map(packer.reserve, sizes))
-    head = packer.head(["pyarrow.Table", parts[0], parts[1:]])
+    parts = [packer.part(size, partial(_produce, pieces)) for size, pieces in zip(sizes, kept, strict=True)]
+    root = ["pyarrow.Table", parts[0], parts[1:]]
+    size_bytes, produce = packer.finish(root)
     description = ArrayDescription(label="pyarrow.Table", shape=(rows, len(source.schema)))
-    written = [0] * len(sizes)
+    with staged(session, name, size_bytes, description, replicas, replaces) as link:
+        if is_kept:
+            write_stored(link, f"loading {name}", size_bytes, produce)
+        else:
+            _write_again(link, name, source, packer.head(root), parts)
+
+
+def _produce(pieces: list[Any], write: Write) -> None:
+    for piece in pieces:
+        write(np.frombuffer(piece, np.uint8))
+
+
+def _write_again(link: ArrayLink, name: str, source: TableSource, head: bytes, parts: list[list[int]]) -> None:
+    """Read the source a second time, and write each chunk's pieces to the parts."""
+    sizes, written = [size_bytes for _, size_bytes in parts], [0] * len(parts)
     joined = (list(map(b"".join, streams)) for _, streams in _streams(source))
-    with (
-        staged(session, name, len(head) + packer.parts_bytes, description, replicas, replaces) as link,
-        progress(f"loading {name}", sum(sizes)) as advance,
-        closing(prefetched(joined)) as chunks,
-    ):
+    with progress(f"loading {name}", sum(sizes)) as advance, closing(blocks.prefetched(joined)) as chunks:
         link.write((0, [], len(head)), 0, memoryview(head))
         for chunk in chunks:
             for number, (data, (offset, size_bytes)) in enumerate(zip(chunk, parts, strict=True)):

@@ -7,8 +7,8 @@ from typing import Any, Final
 import numpy as np
 
 from weft.client.arrays.copying import progress
-from weft.client.arrays.local_view import local_copy, paged_view, preferred_copy
-from weft.client.arrays.staging import check_name, staged
+from weft.client.arrays.local_view import local_copy, paged_view, preferred_copy, small_copy
+from weft.client.arrays.staging import SMALL_BYTES_MAX, check_name, staged
 from weft.client.connection.session import Session
 from weft.client.regions.array_link import ArrayLink
 from weft.client.regions.region import Region
@@ -18,8 +18,6 @@ from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import BadArgument, RegionNotFound, RegionNotReady
 from weft.model.region import Replicas
 
-_COPIED_BYTES_MAX: Final = 1 << 20
-"""A smaller value is copied: its mapping would cost threads, and more time."""
 _GATHERED_BYTES_MAX: Final = 1 << 20
 """Smaller pieces are written together."""
 _WRITTEN_BYTES_MAX: Final = 64 << 20
@@ -34,7 +32,7 @@ def publish(session: Session, name: str, value: Any, replicas: Replicas, *, allo
     packer = Packer(node_of, allow_pickle=allow_pickle)
     size_bytes, produce = packer.finish(root_of(value, packer))
     with staged(session, name, size_bytes, _described(value), replicas, "value") as link:
-        _write(link, name, size_bytes, produce)
+        write_stored(link, f"sharing {name}", size_bytes, produce)
 
 
 def open_shared(session: Session, name: str, local: int | str | None, *, copy: bool, allow_pickle: bool) -> Any:
@@ -43,7 +41,9 @@ def open_shared(session: Session, name: str, local: int | str | None, *, copy: b
         region = find_shared(session, name)
         try:
             own: Bytes | None
-            if copy or region.size_bytes <= _COPIED_BYTES_MAX:
+            if region.size_bytes <= SMALL_BYTES_MAX:
+                own = small_copy(session, region)
+            elif copy:
                 own = local_copy(session, region, region.size_bytes, None, "leave out copy=True to page it in")
             else:
                 own = preferred_copy(session, region, region.size_bytes, local)
@@ -88,7 +88,8 @@ def _described(value: Any) -> ArrayDescription:
     return ArrayDescription(label=ascii(label)[1:-1][:LABEL_LENGTH_MAX], shape=shape)
 
 
-def _write(link: ArrayLink, name: str, size_bytes: int, produce: Callable[[Write], None]) -> None:
+def write_stored(link: ArrayLink, activity: str, size_bytes: int, produce: Callable[[Write], None]) -> None:
+    """Write the pieces of a stored form in order. `activity` labels the progress bar."""
     gathered, written_bytes = bytearray(), 0
 
     def send(data: memoryview) -> None:
@@ -109,8 +110,8 @@ def _write(link: ArrayLink, name: str, size_bytes: int, produce: Callable[[Write
         else:
             gathered += data.data
 
-    with progress(f"sharing {name}", size_bytes) as advance:
+    with progress(activity, size_bytes) as advance:
         produce(write)
         send(memoryview(gathered))
     if written_bytes != size_bytes:
-        raise BadArgument(f"the value changed its size while it was shared as {name!r}; share it again")
+        raise BadArgument(f"the value changed its size while {activity}; share it again")

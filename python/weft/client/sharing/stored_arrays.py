@@ -2,8 +2,10 @@
 
 import math
 from collections import OrderedDict
-from collections.abc import Mapping
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import lru_cache, partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 import numpy as np
@@ -13,16 +15,18 @@ from weft.client.arrays.copying import read_selection
 from weft.client.arrays.indexing import select
 from weft.client.arrays.staging import Replaces, fill, staged
 from weft.client.connection.session import Session
-from weft.client.formats.blocks import BlockSource, Index, Shape, bytes_of, read_blocks
+from weft.client.formats.blocks import Block, BlockSource, Index, Shape, bytes_of, read_blocks
 from weft.client.formats.element_types import descr_of, dtype_of
 from weft.client.formats.location import check_shape
 from weft.client.regions.array_link import ArrayLink
-from weft.client.sharing.stored_form import HEAD_BYTES, Node, Packer, Unpacker, manifest_end
+from weft.client.sharing.small_parts import Group, SmallParts
+from weft.client.sharing.stored_form import HEAD_BYTES, Bytes, Node, Packer, Unpacker, manifest_end
 from weft.client.sharing.values import node_of, stored_value, value_of
 from weft.model.array import ArrayDescription
 from weft.model.errors import BadArgument
 from weft.model.region import Replicas
 
+_BYTE: Final = np.dtype(np.uint8)
 _ARRAY_KINDS: Final = ("ndarray", "torch.Tensor")
 _CONTAINER_KINDS: Final = ("plain", "dict", "OrderedDict", "state")
 
@@ -46,7 +50,28 @@ def store_arrays(
     description = ArrayDescription(label=type(sources).__name__, shape=())
     with staged(session, name, len(head) + packer.parts_bytes, description, replicas, replaces) as link:
         link.write((0, [], len(head)), 0, memoryview(head))
-        fill(link, name, [(source, source.dtype, len(head) + offset) for source, (offset, _) in parts.items()])
+        fill(link, name, [(source, source.dtype, len(head) + offset) for source, offset in _grouped(parts)])
+
+
+def _grouped(parts: Mapping[BlockSource, list[int]]) -> Iterator[tuple[BlockSource, int]]:
+    """Each source with its offset, in order. A group of small ones becomes one array of bytes."""
+    small = SmallParts()
+    grouped = [(small.add(*part), source, part[0]) for source, part in parts.items()]
+    for group, members in groupby(grouped, key=itemgetter(0)):
+        placed = [(source, offset) for _, source, offset in members]
+        if group is None:
+            yield from placed
+        else:
+            yield BlockSource((group.end - group.start,), _BYTE, partial(_joined, group, placed)), group.start
+
+
+def _joined(group: Group, members: Sequence[tuple[BlockSource, int]]) -> Iterator[Block]:
+    content = np.zeros(group.end - group.start, _BYTE)
+    for source, offset in members:
+        elements = np.ndarray(source.shape, source.dtype, content, offset - group.start)
+        for index, block in source.blocks():
+            elements[index] = block
+    yield (slice(0, len(content)),), content
 
 
 def outline_of(link: ArrayLink, size_bytes: int) -> Any:
@@ -61,6 +86,7 @@ def outline_of(link: ArrayLink, size_bytes: int) -> Any:
     head = np.empty(end, np.uint8)
     link.read((0, [], len(head)), 0, head.data)
     known: dict[str, BlockSource] = {}
+    small, content_of = SmallParts(), lru_cache(1)(partial(_read_group, link))
 
     def outline(node: Node, unpacker: Unpacker) -> Any:
         kind, *arguments = node
@@ -77,9 +103,15 @@ def outline_of(link: ArrayLink, size_bytes: int) -> Any:
         check_shape(shape, dtype.itemsize)
         if part[0] < 0 or math.prod(shape) * dtype.itemsize != part[1] or unpacker.offset(part) + part[1] > size_bytes:
             raise ValueError("an array does not fit its part")
-        blocks = partial(read_blocks, shape, dtype, partial(_read, link, unpacker.offset(part), shape))
-        source = BlockSource(shape, dtype, blocks, type_name if is_tensor else None)
-        return known.setdefault(repr(node), source) if source.nbytes else source
+        if (key := repr(node)) in known and part[1]:
+            return known[key]
+        offset = unpacker.offset(part)
+        if part[1] and (group := small.add(offset, part[1])) is not None:
+            blocks = partial(_block_in_group, content_of, group, offset, shape, dtype)
+        else:
+            blocks = partial(read_blocks, shape, dtype, partial(_read, link, offset, shape))
+        source = known[key] = BlockSource(shape, dtype, blocks, type_name if is_tensor else None)
+        return source
 
     return stored_value(head, lambda: head, outline, allow_pickle=False)
 
@@ -89,6 +121,19 @@ def with_metadata(sources: Mapping[str, BlockSource], metadata: dict[str, str]) 
     value = OrderedDict(sources)
     vars(value)["metadata"] = metadata
     return value
+
+
+def _read_group(link: ArrayLink, group: Group) -> Bytes:
+    content = np.empty(group.end - group.start, _BYTE)
+    link.read((group.start, [], len(content)), 0, content.data)
+    return content
+
+
+def _block_in_group(
+    content_of: Callable[[Group], Bytes], group: Group, offset: int, shape: Shape, dtype: np.dtype[Any]
+) -> Iterator[Block]:
+    elements: NDArray[Any] = np.ndarray(shape, dtype, content_of(group), offset - group.start)
+    yield tuple(slice(0, length) for length in shape), elements
 
 
 def _read(link: ArrayLink, first_byte: int, shape: Shape, index: Index, into: NDArray[Any]) -> None:

@@ -26,7 +26,7 @@ _MAGIC: Final = b"WEFTVAL1"
 _HEAD: Final = struct.Struct("<8sQ")
 HEAD_BYTES: Final = _HEAD.size
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
-_ALIGNMENT: Final = 64
+ALIGNMENT: Final = 64
 """What Arrow recommends, and enough for every dtype."""
 
 
@@ -124,7 +124,7 @@ class Packer:
         def produce(write: Write) -> None:
             for part in parts:
                 part.produce(write)
-                write(np.zeros(-part.size_bytes % _ALIGNMENT, np.uint8))
+                write(np.zeros(-part.size_bytes % ALIGNMENT, np.uint8))
 
         return len(head) + self._parts_bytes, produce
 
@@ -183,4 +183,4 @@ def is_utf8(text: str) -> bool:
 
 
 def _aligned(size_bytes: int) -> int:
-    return size_bytes + -size_bytes % _ALIGNMENT
+    return size_bytes + -size_bytes % ALIGNMENT

@@ -1,5 +1,6 @@
 """The HTTP handlers for arrays and shared values. A grant is not an event: see `ledger.core.array_generations`."""
 
+import asyncio
 from dataclasses import dataclass
 
 from msgspec import structs
@@ -19,7 +20,7 @@ from weft.ledger.core.array_generations import takes_writers
 from weft.ledger.core.followers import has_followers
 from weft.ledger.core.region import existing_region, mapping_attachments, usable_region
 from weft.model.attachment import Mode, Right
-from weft.model.commands import PublishRegion
+from weft.model.commands import Command, PublishRegion, SealRegion
 from weft.model.errors import AttachmentConflict, RegionNotFound
 from weft.model.grant import Grant
 from weft.model.ids import NodeId, RegionName, parse_region_name, refuse_dot_segment
@@ -78,8 +79,11 @@ class ArrayHandlers:
         """POST /regions/{name}/publish."""
         name, alias = parse_region_name(call.path["name"]), parse_region_name(call.body.alias, "alias")
         refuse_dot_segment(alias)
-        command = PublishRegion(name=name, alias=alias, keeps_existing=call.body.keeps_existing)
-        await self._writer.submit(command, call.cause)
+        commands: list[Command] = [PublishRegion(name=name, alias=alias, keeps_existing=call.body.keeps_existing)]
+        if call.body.seals and _is_staged(existing_region(self._writer.state, name)):
+            commands.insert(0, SealRegion(name=name))
+        # In one batch, they wake the lenders once.
+        await asyncio.gather(*(self._writer.submit(command, call.cause) for command in commands))
         return region_info(existing_region(self._writer.state, name), [])
 
     def _array(self, name: RegionName) -> Region:
@@ -96,3 +100,8 @@ class ArrayHandlers:
                 holders=holders,
             )
         return region
+
+
+def _is_staged(region: Region) -> bool:
+    """Whether a region is a temporary array that was never mapped, and so has no interrupted flush."""
+    return region.temporary and region.array is not None and not region.generation

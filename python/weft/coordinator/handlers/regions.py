@@ -167,8 +167,24 @@ class RegionHandlers:
         """DELETE /regions/{name}."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
+        region = self._find(name)
         await self._writer.submit(DeleteRegion(name=name, force=call.query.force), call.cause)
-        return RegionDeleting(name=name)
+        if region is None or not call.query.wait_ms:
+            return RegionDeleting(name=name)
+        is_gone = await self._changes.until(
+            lambda: self._writer.state.regions.get(region.region_id) is None, call.query.wait_ms
+        )
+        return RegionDeleting(name=name, is_released=is_gone and self._is_released(region))
+
+    def _is_released(self, removed: Region) -> bool:
+        """Whether all lenders have confirmed a target without a region. Its removal does not wait for silent ones."""
+
+        def has_released(node_id: NodeId) -> bool:
+            node = self._writer.state.nodes.get(node_id)
+            is_current = node is not None and self._beats.holds(node_id, node.generation)
+            return is_current and not self._beats.reports[node_id].mentions(removed.region_id)
+
+        return all(has_released(replica.node_id) for replica in removed.holders())
 
     async def _await_fence(self, name: RegionName) -> None:
         """Wait until every live lender refuses earlier writers, and has forwarded what they wrote to an array."""
@@ -182,10 +198,11 @@ class RegionHandlers:
             raise LenderSilent(message, nodes=missing())
 
     def _is_planned(self, name: RegionName) -> bool:
-        state = self._writer.state
-        region_id = state.region_ids.get(name)
-        region = state.regions.get(region_id) if region_id is not None else None
-        return region is not None and region.state is RegionState.PLANNED
+        return (region := self._find(name)) is not None and region.state is RegionState.PLANNED
+
+    def _find(self, name: RegionName) -> Region | None:
+        region_id = self._writer.state.region_ids.get(name)
+        return None if region_id is None else self._writer.state.regions.get(region_id)
 
     def _current(self, name: RegionName) -> Region:
         """The region as it is now. Raises if it was removed while its command was being committed."""
