@@ -1,6 +1,6 @@
 # The benchmarks, and the baseline programs (floors) that they compare with. The Makefile at the root includes this file.
 
-.PHONY: bench-datasets bench bench-peers bench-caches bench-jobs bench-plugin scale
+.PHONY: bench-datasets bench bench-peers bench-caches bench-features bench-jobs bench-plugin scale
 
 bench-datasets: build  ## the dataset cache against its source, fsspec's simplecache and rclone's cache; as root, needs micromamba
 	@$(SET_UP) arrays sources seaweedfs
@@ -18,6 +18,10 @@ bench-peers: build floors  ## transfers compared with NIXL, Mooncake, redis and 
 bench-caches: build  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store
 	@$(SET_UP) tools models
 	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.caches $(BUILD)/models/bin/lmcache
+
+bench-features: build  ## every feature through every interface, compared with what a user would otherwise use
+	@$(SET_UP) arrays
+	@WEFT_BENCH_ROUNDS=$${WEFT_BENCH_ROUNDS:-3} $(BUILD)/arrays/bin/python -m benches.features
 
 bench-jobs: build  ## real programs of gigabytes under weft run and with swap, as root; OPTIONS="--jobs duckdb --modes loopback" selects
 	@$(SET_UP) tools minimap2 $(if $(JOBS_PYTHON),,jobs)

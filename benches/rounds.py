@@ -126,6 +126,11 @@ def busy_process() -> Iterator[None]:
         process.wait()
 
 
+def loopback_bytes() -> int:
+    """The bytes that the loopback interface has carried, for all processes and with all headers."""
+    return int(Path("/proc/net/dev").read_text().partition("lo:")[2].split()[0])
+
+
 def heading(text: str) -> None:
     print(f"\n{text}\n{'':34}{'floor':>12}{'weft':>12}{'ratio':>8}  promised", flush=True)
 

@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -21,7 +20,7 @@ import pyarrow.compute
 
 import weft
 from benches.peers.timing import WALK_BYTES, Operation
-from benches.rounds import ROUNDS, Row, weft_program
+from benches.rounds import ROUNDS, Row, loopback_bytes, weft_program
 from harness.clusters import lenders
 
 COLUMNS, TABLE_COLUMNS, TABLE_TIMES = 1_024, 50, 4
@@ -94,19 +93,15 @@ def against_peers(table: np.ndarray) -> list[Row]:
 
 def one_column(cluster: weft.Cluster, size_bytes: int) -> Row:
     """All bytes on the loopback interface count, also headers and requests to the coordinator."""
-
-    def moved_bytes() -> int:
-        return int(Path("/proc/net/dev").read_text().partition("lo:")[2].split()[0])
-
     values = np.random.default_rng(3).integers(1 << 40, size=size_bytes // TABLE_COLUMNS // 8)
     column = pa.chunked_array(np.array_split(values, 100))
     cluster.share("table", pa.table({f"c{number}": column for number in range(TABLE_COLUMNS)}))
     row = Row("one column of 50, its size", "MB", "≤ 1.20")
     for number in range(ROUNDS):
-        before = moved_bytes()
+        before = loopback_bytes()
         assert pa.compute.sum(cluster.shared("table")[f"c{7 * number % TABLE_COLUMNS}"]).as_py() == values.sum()
         row.floor.append(values.nbytes / 1e6)
-        row.weft.append((moved_bytes() - before) / 1e6)
+        row.weft.append((loopback_bytes() - before) / 1e6)
     return row
 
 
