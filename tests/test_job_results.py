@@ -38,7 +38,7 @@ def test_row_is_flagged(judged: Result, remarks: list[str], is_missed: bool) -> 
         ("swap-file", [KILLED, ""], ["1 repeated after an OOM kill"]),
         ("swap-file", [KILLED, KILLED, KILLED, ""], [KILLED, "2 repeated after an OOM kill"]),
         ("swap-file", [TIMED_OUT, ""], [TIMED_OUT]),
-        ("loopback-capped", [KILLED, ""], [KILLED]),
+        ("loopback", [KILLED, ""], [KILLED]),
     ],
 )
 def test_only_swap_is_repeated_after_a_kill(mode: str, failures: list[str], remarks: list[str]) -> None:

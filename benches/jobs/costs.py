@@ -1,4 +1,7 @@
-"""The second table of `make bench-jobs`: what paging cost under `weft run`, in CPU time and in the pager's counts."""
+"""The second table of `make bench-jobs`: what paging cost, in CPU time and in the counts of `weft run`.
+
+The CPU time of "job" is all that was spent on its own machine. Real lenders have their own CPUs.
+"""
 
 import re
 import statistics
@@ -6,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from benches.jobs.catalogue import ANALYTICS
-from benches.jobs.modes import WEFT_MODES
 from benches.jobs.results import Result
 from benches.jobs.sampled_run import Outcome
 from benches.rounds import paired
@@ -27,7 +29,7 @@ _HEADING = (
 
 def cost_lines(results: Sequence[Result]) -> list[str]:
     """Medians. The overhead is the CPU time of the job and its lenders above that of the ordinary run."""
-    paged = [result for result in results if result.mode in WEFT_MODES and not result.failure]
+    paged = [result for result in results if result.mode != "ordinary" and not result.failure]
     groups = defaultdict[tuple[str, int], list[Result]](list)
     for result in paged:
         if result.job in ANALYTICS and _has_baseline(result):

@@ -17,6 +17,8 @@ from harness.unavailable import if_available
 
 _LOCAL_BYTES_MIN = 16 << 20
 """The least that `weft run` accepts."""
+_CGROUP_BYTES_MIN = 192 << 20
+"""`weft run` itself would take too much of a smaller cgroup."""
 _AMPLE_BYTES = 2 << 30
 
 
@@ -74,7 +76,8 @@ def _measure(job: str, folder: Path, plan: Plan) -> list[Result]:
             ordinary.append(run_ordinary())
         for result in results:
             if len(result.runs) == number and not result.failure:
-                setup = Setup(folder, plan.weft, result.local_bytes, peak_bytes)
+                has_cgroup = job not in SMALL_JOBS and result.local_bytes >= _CGROUP_BYTES_MIN
+                setup = Setup(folder, plan.weft, result.local_bytes, peak_bytes, has_cgroup)
                 with if_available(f"{job}, {result.mode}"), MODES[result.mode](setup) as launch:
                     result.add_run(partial(run_sampled, command, folder, launch, plan.timeout))
                 has_failed = any(run.failure for run in result.baseline)

@@ -33,6 +33,8 @@ class Setup:
     weft: Sequence[str]
     local_bytes: int
     peak_bytes: int
+    has_cgroup: bool
+    """Whether `weft run` gets the same cgroup as swap, and its defaults. Otherwise it gets `--local`, and more memory."""
     flags: Sequence[str] = ("-v",)
     """A baseline gets none, because `-v` costs older versions CPU time."""
 
@@ -42,8 +44,18 @@ class Setup:
         return self.peak_bytes * 3 // 2 // MIB + 64
 
     def supervisor(self, remote: str, way: str = "--library", disk: str = "off") -> list[str]:
-        sizes = ("--local", str(self.local_bytes), "--remote", remote)
+        sizes = ["--local", str(self.local_bytes), "--remote", remote]
+        if self.has_cgroup and way == "--library":
+            sizes = ["--remote", "0"] if remote == "0" else []
         return ["env", f"WEFT_RUN_DISK={disk}", *self.weft, "run", *self.flags, way, *sizes, "--"]
+
+    @contextmanager
+    def cgroups(self) -> Iterator[list[Path]]:
+        """Those of a job that runs with the library."""
+        with control_group() if self.has_cgroup else nullcontext() as group:
+            if group is not None:
+                limit_file(group).write_text(str(self.local_bytes))
+            yield [] if group is None else [group]
 
 
 def allowed_bytes(local_bytes: int) -> int:
@@ -58,10 +70,9 @@ def _weft(
     way: str = "--library",
     has_delay: bool = False,
     megabits: int = 0,
-    is_capped: bool = False,
     settings: Mapping[str, str] | None = None,
 ) -> Iterator[Launch]:
-    supervisor, groups = setup.supervisor(f"{setup.remote_mib}MiB", way), []
+    supervisor = setup.supervisor(f"{setup.remote_mib}MiB", way)
     lent_mib = setup.remote_mib // 2 + 16
     with ExitStack() as stack:
         if has_delay or megabits:
@@ -72,10 +83,14 @@ def _weft(
             supervisor = network.BORROWER.command(*supervisor)
         else:
             environment = stack.enter_context(lenders(lent_mib))
-        if is_capped:
-            groups.append(stack.enter_context(control_group()))
-            limit_file(groups[0]).write_text(str(allowed_bytes(setup.local_bytes)))
+        groups = stack.enter_context(setup.cgroups()) if way == "--library" else []
         yield Launch(supervisor, {**environment, **(settings or {})}, groups)
+
+
+@contextmanager
+def _weft_alone(setup: Setup, *, has_disk: bool) -> Iterator[Launch]:
+    with setup.cgroups() as groups:
+        yield Launch(setup.supervisor("0", disk=str(setup.folder) if has_disk else "off"), _MOST_USERS, groups)
 
 
 @contextmanager
@@ -135,7 +150,6 @@ LIBRARY_MODES: dict[str, Mode] = {
     "loopback-tls-gate": partial(_weft, settings=_ENCRYPTED | _NO_PRIVILEGES),
     "loopback-user": partial(_weft, settings=_MOST_USERS),
     "loopback-no-tier": partial(_weft, settings=_NO_TIER),
-    "loopback-capped": partial(_weft, is_capped=True),
     "link": partial(_weft, has_delay=True),
     "link-tls": partial(_weft, has_delay=True, settings=_ENCRYPTED),
     "link-no-tier": partial(_weft, has_delay=True, settings=_NO_TIER),
@@ -143,8 +157,8 @@ LIBRARY_MODES: dict[str, Mode] = {
     "gigabit": partial(_weft, megabits=1000),
     "gigabit-no-tier": partial(_weft, megabits=1000, settings=_NO_TIER),
     "gigabit-user": partial(_weft, megabits=1000, settings=_MOST_USERS),
-    "compress-user": lambda setup: nullcontext(Launch(setup.supervisor("0"), _MOST_USERS)),
-    "disk-user": lambda setup: nullcontext(Launch(setup.supervisor("0", disk=str(setup.folder)), _MOST_USERS)),
+    "compress-user": partial(_weft_alone, has_disk=False),
+    "disk-user": partial(_weft_alone, has_disk=True),
 }
 WEFT_MODES: dict[str, Mode] = LIBRARY_MODES | {"loopback-swap": _weft_swap}
 MODES: dict[str, Mode] = WEFT_MODES | {
