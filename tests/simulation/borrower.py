@@ -12,7 +12,7 @@ from typing import NamedTuple
 from tests.simulation.observer import ObservedCluster
 from tests.simulation.region_use import Contents, RegionUse
 from weft.api.client.flow import Flow, run_async
-from weft.api.objects import ObjectTargets
+from weft.api.objects import Upload
 from weft.api.regions import AttachmentOpenedBody, RegionInfo
 from weft.model.errors import WeftError
 from weft.model.object import ObjectHash
@@ -104,12 +104,10 @@ class Borrower:
         self._process.spawn(self._put(object_hash, size_bytes, replicas), f"put {object_hash}")
 
     async def _put(self, object_hash: ObjectHash, size_bytes: int, replicas: int) -> None:
-        if await self._ask("register object", questions.register_object(object_hash, size_bytes, replicas)) is None:
+        upload = await self._ask("begin upload", questions.begin_upload(object_hash, size_bytes, replicas))
+        if not isinstance(upload, Upload):
             return
-        chosen = await self._ask("object targets", questions.object_targets(object_hash))
-        if not isinstance(chosen, ObjectTargets):
-            return
-        for node_id in chosen.targets:
+        for node_id in upload.targets.targets:
             machine = self._cluster.machines.get(str(node_id))
             with contextlib.suppress(WeftError):
                 if machine is not None:

@@ -4,13 +4,15 @@ hold.
 A heartbeat waits at the coordinator until there is news, so news arrives at once, and an idle node costs one small
 request every three seconds (`BEAT_WAIT_MS` in `api/heartbeat.py`, which coordinators use too). If something changes
 here meanwhile, the waiting heartbeat is cancelled and a new one is sent. Nothing is lost by that, because every reply
-is complete.
+is complete. Uploaded objects are reported by a request of their own, because each put waits for that report, and a
+cancelled heartbeat costs a new connection.
 """
 
 import asyncio
 import heapq
 import statistics
 from collections.abc import Callable, Sequence, Set
+from typing import Any
 
 from msgspec import structs
 
@@ -45,12 +47,14 @@ from weft.api.heartbeat import (
     PeerReport,
     TargetExtent,
     UnreachablePeer,
+    UploadsBody,
 )
 from weft.api.nodes import StatsBody
 from weft.config import join_address
 from weft.dataplane import TransportReport
 from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
+from weft.model.errors import WeftError
 from weft.model.followers import ExtentKey
 from weft.model.ids import Generation, Incarnation, NodeId, format_incarnation, parse_incarnation
 from weft.runtime.waiting import wait_for_first
@@ -58,6 +62,8 @@ from weft.runtime.waiting import wait_for_first
 # While this node still works on its target, the coordinator answers each heartbeat at once, with the target that the
 # node already has. So the next heartbeat waits for a change here, for at most this long.
 _BUSY_S = 1.0
+# A report of uploads delays the heartbeat's reply. After this time, a new heartbeat carries the report instead.
+_UPLOADS_S = 1.0
 
 
 def _wanted(extent: TargetExtent) -> WantedExtent:
@@ -151,12 +157,14 @@ class HeartbeatSender:
         Raises AnotherClusterError before it applies anything of another cluster's reply.
         Without `wait_ms`, the heartbeat waits for news for as long as the coordinator last asked for.
         """
+        uploaded = asyncio.Event() if self._object_worker is None else self._object_worker.uploaded
         if self._holdings.behind:
-            await wait_for_first(self._clock.sleep(_BUSY_S), self._reservation_worker.changed.wait())
+            await wait_for_first(self._clock.sleep(_BUSY_S), self._reservation_worker.changed.wait(), uploaded.wait())
         if self._memory.counters().get("lost_extents"):
             await self._reservation_worker.give_up_lost()
         self._reservation_worker.changed.clear()
         self._caches = await self._memory.report_caches(self._offered_bytes)
+        uploaded.clear()
         task_report = self._object_worker.tasks.task_report() if self._object_worker is not None else None
         eager = self._holdings.behind or (self._object_worker is not None and self._object_worker.tasks.is_eager)
         draining = self._draining
@@ -172,8 +180,12 @@ class HeartbeatSender:
         try:
             # A heartbeat that does not wait is answered at once. If a busy node cancelled those too, none would ever
             # finish.
-            until = (asked, changed) if body.wait_ms else (asked,)
-            await asyncio.wait(until, return_when=asyncio.FIRST_COMPLETED)
+            if not body.wait_ms:
+                await asyncio.wait((asked,))
+            elif self._object_worker is None:
+                await asyncio.wait((asked, changed), return_when=asyncio.FIRST_COMPLETED)
+            else:
+                await self._report_uploads(self._object_worker, until=(asked, changed))
             if not asked.done():
                 return None
             reply = asked.result()
@@ -204,6 +216,30 @@ class HeartbeatSender:
         elif body.observations.lend_bytes == 0:
             self.moved.set()
         return reply
+
+    async def _report_uploads(self, worker: ObjectWorker, until: Sequence[asyncio.Future[Any]]) -> None:
+        """Report uploads until one of these futures is done, or a report fails.
+
+        A report ends before the next heartbeat is sent, so that the coordinator gets the findings in order.
+        """
+        while True:
+            uploaded = asyncio.ensure_future(worker.uploaded.wait())
+            try:
+                await asyncio.wait((*until, uploaded), return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                uploaded.cancel()
+            if any(one.done() for one in until):
+                return
+            worker.uploaded.clear()
+            task_report = worker.tasks.task_report()
+            body = UploadsBody(incarnation=format_incarnation(self._incarnation), store=worker.report(task_report))
+            try:
+                await self._runner.ask(self._coordinator.report_uploads(self._node_id, body, _UPLOADS_S))
+            except WeftError:
+                return
+            worker.apply_reply(task_report, None)
+            if worker.tasks.is_eager:
+                worker.uploaded.set()
 
     def drain(self) -> None:
         """Report from now on that this node wants no new work. The reply sets `draining_acknowledged`."""

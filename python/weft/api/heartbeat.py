@@ -19,7 +19,7 @@ from weft.api.fields import (
     Text,
     WaitMs,
 )
-from weft.api.nodes import StatsBody
+from weft.api.nodes import Done, StatsBody
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.cache import CacheCounts
@@ -124,6 +124,13 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     inventory: Count = 0
     complete: bool = False
     findings: Annotated[list[FindingReport], Meta(max_length=OBJECT_REPORTS_MAX)] = []
+
+
+class UploadsBody(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's report about its objects, sent while its heartbeat waits."""
+
+    incarnation: IncarnationText
+    store: StoreReport
 
 
 class ReplicaKeyBody(msgspec.Struct, frozen=True, kw_only=True):
@@ -331,6 +338,17 @@ HEARTBEAT: Final[tuple[Route, ...]] = (
         always_has_space=True,
         body_bytes_max=HEARTBEAT_BYTES_MAX,
         reply=BeatReply,
+        errors=(*NODE_ERRORS, errors.IncarnationRetired, errors.NodeBanned, *WRITE_ERRORS),
+    ),
+    Route(
+        operation="report_uploads",
+        method="POST",
+        path="/nodes/{node_id}/uploads",
+        summary="A node's report of the objects that clients have stored on it. Its heartbeat keeps waiting.",
+        body=UploadsBody,
+        always_has_space=True,
+        body_bytes_max=HEARTBEAT_BYTES_MAX,
+        reply=Done,
         errors=(*NODE_ERRORS, errors.IncarnationRetired, errors.NodeBanned, *WRITE_ERRORS),
     ),
 )

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from weft.api.fields import ObjectHashText
-from weft.api.objects import OBJECT_LIST_MAX
+from weft.api.objects import OBJECT_LIST_MAX, ObjectInfo
 from weft.api.route import WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.object_name import NAME_BYTES_MAX, FileAttributes
@@ -45,17 +45,37 @@ class NameInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Whether a mounted folder has made it as a folder, which is a name of the empty object."""
         return self.attributes is not None and stat.S_ISDIR(self.attributes.mode)
 
+    @property
+    def is_file(self) -> bool:
+        """Whether it is no folder, and its object exists."""
+        return self.size is not None and not self.is_folder
+
+
+class LocationQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The name to look up."""
+
+    name: ObjectNameText
+
+
+class NameLocation(msgspec.Struct, frozen=True, kw_only=True):
+    """A name, and its object with the holders. `object` is None if the object was deleted."""
+
+    named: NameInfo
+    object: ObjectInfo | None
+
 
 class NamesQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Return `limit` names after the name `after`: all, or those in a folder and below it.
 
-    `itself` puts the name `under` first, if an object has it.
+    `itself` puts the name `under` first, if an object has it. With `shallow`, the rest of a subfolder is skipped after
+    its first file whose object exists.
     """
 
     under: Annotated[str, Meta(max_length=NAME_BYTES_MAX)] = ""
     after: Annotated[str, Meta(max_length=NAME_BYTES_MAX)] = ""
     limit: Annotated[int, Meta(ge=1, le=OBJECT_LIST_MAX)] = OBJECT_LIST_MAX
     itself: bool = False
+    shallow: bool = False
 
 
 class NameList(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,6 +125,15 @@ NAMES: Final[tuple[Route, ...]] = (
         reply=NameInfo,
         errors=(errors.ObjectNotFound,),
         any_key=True,
+    ),
+    Route(
+        operation="locate_name",
+        method="GET",
+        path="/objects/named",
+        summary="The object that a name refers to, and the nodes that have a copy.",
+        query=LocationQuery,
+        reply=NameLocation,
+        errors=(errors.ObjectNotFound,),
     ),
     Route(
         operation="unname_object",

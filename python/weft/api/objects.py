@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from weft.api.errors import Family
-from weft.api.fields import Count, NodeIdNumber, NodeIdText, ObjectHashText
+from weft.api.fields import Count, NodeIdNumber, NodeIdText, ObjectHashText, WaitMs
 from weft.api.nodes import Done
 from weft.api.route import WRITE_ERRORS, Route
 from weft.model import errors
@@ -23,6 +23,10 @@ class ObjectBody(msgspec.Struct, frozen=True, kw_only=True):
     hash: ObjectHashText
     size: Count
     rf: Annotated[int, Meta(ge=1, le=REPLICA_COUNT_MAX)] = REPLICA_COUNT
+
+
+class UploadBody(ObjectBody, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """An object to register and upload."""
 
 
 class ReplicaBody(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,6 +102,20 @@ class ObjectTargets(msgspec.Struct, frozen=True, kw_only=True):
     passed_over: dict[str, str] = {}
 
 
+class Upload(msgspec.Struct, frozen=True, kw_only=True):
+    """A registered object before its upload, and the nodes that should store it."""
+
+    object: ObjectInfo
+    targets: ObjectTargets
+
+
+class HoldersQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Wait for up to `wait_ms` until these nodes, separated by commas, have reported a copy."""
+
+    nodes: str = ""
+    wait_ms: WaitMs = 0
+
+
 OBJECTS: Final[tuple[Route, ...]] = (
     Route(
         operation="register_object",
@@ -154,6 +172,24 @@ OBJECTS: Final[tuple[Route, ...]] = (
         summary="Objects sorted by hash: all, under-replicated ones, or those with no copy.",
         query=ObjectsQuery,
         reply=ObjectList,
+    ),
+    Route(
+        operation="begin_upload",
+        method="POST",
+        path="/objects",
+        summary="Register an object, and return the nodes that should store it.",
+        body=UploadBody,
+        reply=Upload,
+        errors=(errors.ObjectBeingDeleted, errors.ObjectNotFound, *WRITE_ERRORS),
+    ),
+    Route(
+        operation="show_object_holders",
+        method="GET",
+        path="/objects/{hash}/holders",
+        summary="An object and its holders. With wait_ms, waits until the given nodes have reported a copy.",
+        query=HoldersQuery,
+        reply=ObjectInfo,
+        errors=(errors.ObjectNotFound, errors.NotTheWriter),
     ),
     Route(
         operation="show_object_targets",

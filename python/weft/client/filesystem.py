@@ -33,8 +33,10 @@ from fsspec.core import has_magic
 from fsspec.utils import isfilelike
 
 from weft.api.names import NameInfo
+from weft.api.objects import ObjectInfo
 from weft.client.cluster import Cluster, connect
 from weft.client.object_versions import NewVersions, remove_moved
+from weft.client.objects.object_transfers import is_listed
 from weft.client.objects.temporary_files import ScratchFile
 from weft.client.regions.undetached_attachments import report_loss
 from weft.model.errors import InvalidField, ObjectNotFound, ObjectReplaced
@@ -74,7 +76,7 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         """What is in a folder, or the file itself. Raises FileNotFoundError."""
         folder = self._strip_protocol(path).strip("/")
         inside: dict[tuple[str, bool], dict[str, Any]] = {}
-        for named in self._names(folder):
+        for named in self._names(folder, shallow=True):
             step, slash, _rest = _below(folder, named.name).partition("/")
             name = f"{folder}/{step}" if folder else step
             inside[name, bool(slash)] = _folder(name) if slash else _file_of(named)
@@ -92,12 +94,22 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         name = self._strip_protocol(path).strip("/")
         if not name:
             return _folder(name)
-        try:
-            return self._file_info(name)
-        except FileNotFoundError:
-            if next(self._names(name), None) is None and not self._is_made(name):
-                raise
+        page = self._cluster.ask(self._cluster.coordinator.names(name, limit=2, itself=True))
+        own = next((one for one in page.names if one.name == name), None)
+        if own is not None and own.is_file:
+            return _file_of(own)
+        is_made = own is not None and own.is_folder
+        if is_made or any(one.is_file and is_listed(one) for one in page.names):
             return _folder(name)
+        if page.next is None or next(self._names(name, shallow=True), None) is None:
+            raise FileNotFoundError(name)
+        return _folder(name)
+
+    def cat_file(self, path: str, start: int | None = None, end: int | None = None, **options: Any) -> bytes:
+        """The bytes of a file, or of a part of it."""
+        if start is None and end is None:
+            return self._cluster.objects.read(self._locate(self._strip_protocol(path)))
+        return bytes(super().cat_file(path, start, end, **options))
 
     def exists(self, path: str, **_: Any) -> bool:
         """Whether there is a file or a folder. Raises if the coordinator does not answer."""
@@ -267,8 +279,7 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
 
     def _open(self, path: str, mode: str = "rb", *, autocommit: bool = True, **_: Any) -> Any:
         if mode == "rb":
-            self._file_info(path)
-            return self._cluster.open(path)
+            return self._cluster.objects.open(path, self._locate(path))
         if mode in ("wb", "xb", "ab"):
             parse_object_name(path)  # Before anything is written; errors of `close` are often ignored.
             if mode == "xb" and self.exists(path):
@@ -279,9 +290,9 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
             return file
         raise NotImplementedError(f"objects are read (rb), written (wb) or appended to (ab), not opened with {mode!r}")
 
-    def _names(self, folder: str) -> Iterator[NameInfo]:
+    def _names(self, folder: str, *, shallow: bool = False) -> Iterator[NameInfo]:
         """The names in a folder and below it that lead to an object. Others have lost theirs, and cannot be read."""
-        return (named for named in self._cluster.names(folder) if named.size is not None)
+        return (named for named in self._cluster.objects.names(folder, shallow=shallow) if named.size is not None)
 
     def _type_of(self, path: str) -> str | None:
         try:
@@ -290,15 +301,21 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
             return None
 
     def _file_info(self, path: str) -> dict[str, Any]:
+        return _file_of(self._find_file(path)[0])
+
+    def _locate(self, path: str) -> ObjectInfo:
+        return self._find_file(path)[1]
+
+    def _find_file(self, path: str) -> tuple[NameInfo, ObjectInfo]:
         try:
-            named = self._cluster.ask(self._cluster.coordinator.named(parse_object_name(path)))
+            location = self._cluster.ask(self._cluster.coordinator.locate_name(parse_object_name(path)))
         except (ObjectNotFound, InvalidField) as error:
             raise FileNotFoundError(path) from error
-        if named.size is None:
+        if location.object is None:
             raise FileNotFoundError(f"{path}: the object of this name was deleted")
-        if named.is_folder:
+        if location.named.is_folder:
             raise FileNotFoundError(f"{path} is a folder")
-        return _file_of(named)
+        return location.named, location.object
 
     def _is_made(self, path: str) -> bool:
         """Whether a program has made this folder with `mkdir` in a mounted folder. It exists without files."""

@@ -629,7 +629,7 @@ class Coordinator:
             ),
             MetricsHandlers(writer, beats, faults, self._totals, self._heat, self.metrics),
             NameHandlers(writer, self.object_repair),
-            ObjectHandlers(writer, self.object_repair),
+            ObjectHandlers(writer, self._changes, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
             self._region_handlers(),
             *(RangeHandlers(writer), ChainHandlers(self.member)),

@@ -1,4 +1,11 @@
-"""The messages by which nodes and clients exchange objects. The bytes of objects travel separately, through slots.
+"""The messages by which nodes and clients exchange objects.
+
+Small objects and parts travel in the messages themselves:
+
+    put     Put ──► Succeeded
+    get     Read ──► Part
+
+Larger ones travel separately, through slots:
 
     put     Offer ──► Granted     Chunk (written into the slot before) ──► Succeeded, for each     Commit ──► Succeeded
     get     Fetch ──► Granted     Stage ──► Staged (read out of the slot after), for each     Finish ──► Succeeded
@@ -14,13 +21,35 @@ from typing import Any, Final
 
 import msgspec
 
-from weft.model.constants import ERROR_LENGTH_MAX
+from weft.model.constants import ERROR_LENGTH_MAX, MIB
 from weft.model.decoding import UNDECODABLE
 from weft.model.errors import BadFrame, WeftError, from_code
 from weft.model.object import ObjectHash
 
 TOPIC: Final = 0x0B1EC7
 """The topic of all these messages; their tag says which one it is."""
+INVALID_REQUEST: Final = "invalid object request"
+"""Begins a node's refusal of a message that it does not know."""
+
+PUT_BYTES_MAX: Final = 256 << 10
+"""The largest object in a `Put`. A node's inbox holds 256 of them, as many requests as may wait for a slot."""
+READ_BYTES_MAX: Final = MIB
+"""The largest `Part`. A slow link carries it within one deadline, like the first piece of a chunk."""
+
+
+class Put(msgspec.Struct, frozen=True, kw_only=True, tag="put"):
+    """A whole object, to verify and store."""
+
+    object_hash: ObjectHash
+    content: bytes
+
+
+class Read(msgspec.Struct, frozen=True, kw_only=True, tag="read"):
+    """Requests whole blocks of one chunk. The part is shorter if the object ends before."""
+
+    object_hash: ObjectHash
+    offset: int
+    size_bytes: int
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True, tag="offer"):
@@ -32,11 +61,10 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True, tag="offer"):
 
 
 class Chunk(msgspec.Struct, frozen=True, kw_only=True, tag="chunk"):
-    """The next chunk of an offered object was written into the slot; `digest` is its SHA-256."""
+    """The next chunk of an offered object was written into the slot. `Commit` verifies it with the others."""
 
     transfer_id: int
     index: int
-    digest: bytes
 
 
 class Commit(msgspec.Struct, frozen=True, kw_only=True, tag="commit"):
@@ -53,10 +81,11 @@ class Fetch(msgspec.Struct, frozen=True, kw_only=True, tag="fetch"):
 
 
 class Stage(msgspec.Struct, frozen=True, kw_only=True, tag="stage"):
-    """Requests that a chunk be copied into the slot."""
+    """Requests that a chunk be copied into the slot. With `by_blocks`, the caller accepts a digest for each block."""
 
     transfer_id: int
     index: int
+    by_blocks: bool = False
 
 
 class Keep(msgspec.Struct, frozen=True, kw_only=True, tag="keep"):
@@ -71,11 +100,19 @@ class Finish(msgspec.Struct, frozen=True, kw_only=True, tag="finish"):
     transfer_id: int
 
 
-Request = Offer | Chunk | Commit | Fetch | Stage | Keep | Finish
+Request = Put | Read | Offer | Chunk | Commit | Fetch | Stage | Keep | Finish
 
 
 class Held(msgspec.Struct, frozen=True, kw_only=True, tag="held"):
     """The node already has the complete object."""
+
+
+class Part(msgspec.Struct, frozen=True, kw_only=True, tag="part"):
+    """The requested blocks, and the digests with which they were stored. `object_bytes` is the object's size there."""
+
+    object_bytes: int
+    content: bytes
+    digests: bytes
 
 
 class Granted(msgspec.Struct, frozen=True, kw_only=True, tag="granted"):
@@ -88,7 +125,7 @@ class Granted(msgspec.Struct, frozen=True, kw_only=True, tag="granted"):
 
 
 class Staged(msgspec.Struct, frozen=True, kw_only=True, tag="staged"):
-    """The chunk is in the slot; `digest` is the SHA-256 with which it was stored."""
+    """The chunk is in the slot; `digest` is its SHA-256, or those of its blocks."""
 
     size_bytes: int
     digest: bytes
@@ -105,7 +142,8 @@ class Refused(msgspec.Struct, frozen=True, kw_only=True, tag="refused"):
     message: str
 
 
-Answer = Held | Granted | Staged | Succeeded | Refused
+Accepted = Held | Part | Granted | Staged | Succeeded
+Answer = Accepted | Refused
 
 _requests: Final[msgspec.msgpack.Decoder[Any]] = msgspec.msgpack.Decoder(Request)
 _answers: Final[msgspec.msgpack.Decoder[Any]] = msgspec.msgpack.Decoder(Answer)
@@ -122,11 +160,11 @@ def decode_request(payload: bytes) -> Request:
     try:
         request: Request = _requests.decode(payload)
     except UNDECODABLE as error:
-        raise BadFrame(f"invalid object request: {error}") from error
+        raise BadFrame(f"{INVALID_REQUEST}: {error}") from error
     return request
 
 
-def decode_answer(payload: bytes) -> Held | Granted | Staged | Succeeded:
+def decode_answer(payload: bytes) -> Accepted:
     """Decode an answer. Raises the other side's refusal, and `BadFrame` for anything else."""
     try:
         answer: Answer = _answers.decode(payload)

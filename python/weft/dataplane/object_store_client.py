@@ -1,8 +1,8 @@
-"""Puts objects to a node's store and gets them from it, by one-sided writes and reads of a slot.
+"""Puts objects to a node's store and gets them from it: in messages, or by one-sided writes and reads of a slot.
 
-Both ends verify. Each chunk is hashed before it is sent and after it has arrived. The receiver also hashes the whole,
-because only the object's name says what its bytes should be. So wrong bytes are noticed with the last chunk at the
-latest, before anything is stored or returned as the object.
+The receiver of a whole object hashes it, because only the object's name says what its bytes should be. So wrong bytes
+are noticed with the last chunk at the latest, before anything is stored or returned as the object. A part is checked
+against the digests that the node computed when it verified the whole.
 """
 
 import contextlib
@@ -12,8 +12,13 @@ from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from weft.dataplane.endpoint import Advert, Peer
+from weft.dataplane.object_digests import matches
 from weft.dataplane.object_messages import (
+    INVALID_REQUEST,
+    PUT_BYTES_MAX,
+    READ_BYTES_MAX,
     TOPIC,
+    Accepted,
     Chunk,
     Commit,
     Fetch,
@@ -22,6 +27,9 @@ from weft.dataplane.object_messages import (
     Held,
     Keep,
     Offer,
+    Part,
+    Put,
+    Read,
     Request,
     Stage,
     Staged,
@@ -30,9 +38,10 @@ from weft.dataplane.object_messages import (
     encode,
 )
 from weft.dataplane.paced_transfer import PacedTransfer
-from weft.model.constants import TRANSFER_BYTES_PER_S_MIN, TRANSFER_MS_BASE, transfer_ms_max
-from weft.model.errors import BadFrame, Cancelled, Disconnected, ObjectCorrupt, WeftError
+from weft.model.constants import CONNECT_MS_MAX, TRANSFER_BYTES_PER_S_MIN, TRANSFER_MS_BASE, transfer_ms_max
+from weft.model.errors import BadFrame, Cancelled, Disconnected, NotSupported, ObjectCorrupt, WeftError
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size
+from weft.model.version import VERSION
 from weft.runtime.closing import Closeable
 
 STAGING_IDLE_MS: Final = 5_000
@@ -55,6 +64,8 @@ _SMALL_BYTES: Final = 1 << 20
 """Any disk and any link handles this quickly, so smaller objects need no keep-alive thread."""
 # Releasing a slot is optional: without it, the node takes the slot back after a timeout.
 _FINISH_S: Final = 1.0
+_NO_TRANSFER: Final = 0
+"""Nodes number their transfers from 1."""
 
 
 class Source(Protocol):
@@ -86,6 +97,12 @@ class Holder(Closeable):
         self._pace = PacedTransfer()
         # One request at a time: the keep-alive thread sends its own between those of the user.
         self._asking = threading.Lock()
+        self.is_confirmed = True
+        """Whether the node has responded on this connection since it was last idle.
+
+        While the owner has set it to False, the node gets as little time as for a new connection. So an unresponsive
+        node is noticed as soon as without a kept connection.
+        """
 
     def put(self, object_hash: ObjectHash, size_bytes: int, source: Source, errand: int) -> bool:
         """Store an object on the node. When this returns, the node has verified and stored it. False: the node already
@@ -93,6 +110,15 @@ class Holder(Closeable):
 
         Raises the node's refusals (StoreFull, StoreFailed, Busy) and connection errors.
         """
+        if size_bytes <= PUT_BYTES_MAX:
+            content = bytearray(size_bytes)
+            source.read_chunk(0, memoryview(content))
+            answer = self._ask(Put(object_hash=object_hash, content=bytes(content)), store_ms_max(size_bytes))
+            if isinstance(answer, Held):
+                return False
+            _expect(answer, Succeeded)
+            return True
+        self._confirm()
         answer = self._ask(
             Offer(object_hash=object_hash, size_bytes=size_bytes, errand=errand), transfer_ms_max(size_bytes)
         )
@@ -107,8 +133,7 @@ class Holder(Closeable):
                 with while_busy():
                     source.read_chunk(index, chunk)
                     self._pace.move(chunk, lambda piece, offset: self._peer.write_now(space, piece, offset=offset))
-                digest = hashlib.sha256(chunk).digest()
-                self._ask_done(Chunk(transfer_id=slot.transfer_id, index=index, digest=digest))
+                self._ask_done(Chunk(transfer_id=slot.transfer_id, index=index))
             _expect(self._ask(Commit(transfer_id=slot.transfer_id), timeout_ms=store_ms_max(size_bytes)), Succeeded)
         return True
 
@@ -140,38 +165,54 @@ class Holder(Closeable):
             if whole.hexdigest() != object_hash:
                 raise self._wrong_bytes(object_hash, "sent data that does not match the object's hash")
 
-    def get_chunk(self, object_hash: ObjectHash, size_bytes: int, index: int, errand: int) -> bytearray:
-        """Fetch one chunk of an object. It is checked against the digest that the node stored with the object.
+    def read(self, object_hash: ObjectHash, object_bytes: int, part: range, errand: int) -> bytes | bytearray:
+        """Fetch and verify a part of an object: one chunk, or blocks of a chunk up to `READ_BYTES_MAX`.
 
         Raises like `get`.
         """
-        slot = self._open(object_hash, size_bytes, errand)
-        with self._transfer(slot), self._keep_alive(slot) as while_busy, while_busy():
-            chunk = bytearray(chunk_size(size_bytes, index))
-            self._read_chunk(slot, object_hash, index, memoryview(chunk))
-        return chunk
+        content: bytes | bytearray
+        if len(part) > READ_BYTES_MAX:
+            slot = self._open(object_hash, object_bytes, errand)
+            with self._transfer(slot), self._keep_alive(slot) as while_busy, while_busy():
+                content = bytearray(len(part))
+                digests = self._read_chunk(slot, object_hash, part.start // CHUNK_BYTES, memoryview(content))
+        else:
+            answer = _expect(self._ask(Read(object_hash=object_hash, offset=part.start, size_bytes=len(part))), Part)
+            if answer.object_bytes != object_bytes:
+                raise self._wrong_size(object_hash, answer.object_bytes, object_bytes)
+            content, digests = answer.content, answer.digests
+        if len(part) == object_bytes:
+            digests = bytes.fromhex(object_hash)
+        if len(content) != len(part) or not matches(memoryview(content), digests):
+            raise self._wrong_bytes(object_hash, f"sent bytes at offset {part.start} that do not match their digest")
+        return content
 
     def close(self) -> None:
         """Close the connection."""
         self._peer.close()
 
+    def _confirm(self) -> None:
+        """Get a response that needs no slot, because the wait for a slot may be long."""
+        if not self.is_confirmed:
+            self._ask_done(Finish(transfer_id=_NO_TRANSFER))
+
     def _open(self, object_hash: ObjectHash, size_bytes: int, errand: int) -> Granted:
         """Ask the node for a slot from which the object is read."""
+        self._confirm()
         slot = _expect(self._ask(Fetch(object_hash=object_hash, errand=errand)), Granted)
         if slot.size_bytes != size_bytes:
             with self._transfer(slot):
-                raise self._wrong_bytes(object_hash, f"offers {slot.size_bytes} bytes for an object of {size_bytes}")
+                raise self._wrong_size(object_hash, slot.size_bytes, size_bytes)
         return slot
 
-    def _read_chunk(self, slot: Granted, object_hash: ObjectHash, index: int, chunk: memoryview) -> None:
-        """Fill `chunk` with that chunk, and verify it."""
-        staged = _expect(self._ask(Stage(transfer_id=slot.transfer_id, index=index)), Staged)
+    def _read_chunk(self, slot: Granted, object_hash: ObjectHash, index: int, chunk: memoryview) -> bytes:
+        """Fill `chunk` with that chunk, and return its digests. The caller verifies it."""
+        staged = _expect(self._ask(Stage(transfer_id=slot.transfer_id, index=index, by_blocks=True)), Staged)
         if staged.size_bytes != len(chunk):
             raise self._wrong_bytes(object_hash, f"staged {staged.size_bytes} bytes of a chunk of {len(chunk)}")
         advert = Advert(slot.advert)
         self._pace.move(chunk, lambda piece, offset: self._peer.read_now(advert, piece, offset=offset))
-        if hashlib.sha256(chunk).digest() != staged.digest:
-            raise self._wrong_bytes(object_hash, f"sent bytes of chunk {index} that do not match its digest")
+        return staged.digest
 
     @contextlib.contextmanager
     def _transfer(self, slot: Granted) -> Iterator[None]:
@@ -214,14 +255,27 @@ class Holder(Closeable):
         finally:
             over.set()
 
-    def _ask(self, request: Request, timeout_ms: int | None = None) -> Held | Granted | Staged | Succeeded:
+    def _ask(self, request: Request, timeout_ms: int | None = None) -> Accepted:
         with self._asking:
-            timeout_ms = timeout_ms or transfer_ms_max(CHUNK_BYTES)
+            timeout_ms = (timeout_ms or transfer_ms_max(CHUNK_BYTES)) if self.is_confirmed else CONNECT_MS_MAX
             payload = self._peer.ask(TOPIC, encode(request), timeout=timeout_ms / 1000)
-        return decode_answer(payload)
+            self.is_confirmed = True
+        try:
+            return decode_answer(payload)
+        except BadFrame as error:
+            if not error.message.startswith(INVALID_REQUEST):
+                raise
+            raise NotSupported(
+                f"node {self._node_id} runs an older version of Weft than this program ({VERSION}), and does not know "
+                f"its requests for objects; upgrade the node",
+                node_id=self._node_id,
+            ) from error
 
     def _ask_done(self, request: Request) -> None:
         _expect(self._ask(request), Succeeded)
+
+    def _wrong_size(self, object_hash: ObjectHash, offered_bytes: int, size_bytes: int) -> ObjectCorrupt:
+        return self._wrong_bytes(object_hash, f"offers {offered_bytes} bytes for an object of {size_bytes}")
 
     def _wrong_bytes(self, object_hash: ObjectHash, what: str) -> ObjectCorrupt:
         return ObjectCorrupt(f"node {self._node_id} {what}", hash=object_hash, node_id=self._node_id)

@@ -20,7 +20,11 @@ REPLICA_COUNT_MAX: Final = 1_024
 """Copies that a caller may ask for. This bounds an answer that names nodes, even in a large cluster."""
 assert REPLICA_COUNT <= REPLICA_COUNT_MAX, "the default is allowed"
 CHUNK_BYTES: Final = 16 * MIB
-"""The unit in which objects are staged, sent and verified. It is part of the on-disk format."""
+"""The unit in which large objects are staged and sent. It is part of the on-disk format."""
+BLOCK_BYTES: Final = 64 << 10
+"""The smallest part of an object that can be verified, and so the least that a read fetches. It is part of the on-disk
+format. The digests add 0.05% to an object."""
+assert CHUNK_BYTES % BLOCK_BYTES == 0, "no block crosses a chunk"
 
 ObjectHash = NewType("ObjectHash", str)
 
@@ -66,6 +70,11 @@ def is_content_hash(object_hash: ObjectHash) -> bool:
 def chunk_count(size_bytes: int) -> int:
     """The number of chunks of an object. An empty object has none."""
     return -(-size_bytes // CHUNK_BYTES)
+
+
+def block_count(size_bytes: int) -> int:
+    """The number of blocks of an object."""
+    return -(-size_bytes // BLOCK_BYTES)
 
 
 def chunk_size(size_bytes: int, index: int) -> int:

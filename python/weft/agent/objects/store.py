@@ -1,13 +1,13 @@
 """The object store on this machine's disk. Each object is one file, named by its SHA-256.
 
     DIR/objects/ab/ab12…            the bytes
-    DIR/objects/ab/ab12….chunks     the SHA-256 of each 16 MiB chunk, 32 bytes after 32 bytes
+    DIR/objects/ab/ab12….chunks     the digests of its blocks or, by their length, of its chunks (`object_digests`)
     DIR/incoming/                   what is being received; emptied when the store is opened
     DIR/lock                        held by the process that uses the store; `weft node` adds lock.holder
 
 A file gets its name only when it is complete: it is written under another name, hashed meanwhile, synced, and renamed
-if the hash is right. The chunk hashes are synced and renamed first, so every object has them. They allow single chunks
-to be verified. If a file does not match its name or its chunk hashes, it is corrupt.
+if the hash is right. The digests are synced and renamed first, so every object has them. They allow parts to be
+verified. If a file does not match its name or its digests, it is corrupt.
 
 What if the disk is full or cannot be written? The put fails with an error that says so, and the received part is
 removed; stored objects are not affected. For some minutes the store then reports only the space that is certain, or
@@ -27,9 +27,11 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from functools import lru_cache
 from pathlib import Path
 from typing import Final, Self
 
+from weft.dataplane.object_digests import DIGEST_BYTES, block_digests, matches
 from weft.model.constants import COUNT_MAX, MIB
 from weft.model.errors import (
     Misconfigured,
@@ -40,14 +42,23 @@ from weft.model.errors import (
     StoreUnreadable,
     WeftError,
 )
-from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size, is_content_hash
+from weft.model.object import (
+    BLOCK_BYTES,
+    CHUNK_BYTES,
+    ObjectHash,
+    block_count,
+    chunk_count,
+    chunk_size,
+    is_content_hash,
+)
 from weft.runtime.closing import Closeable
 from weft.runtime.files import sync_directory, try_lock
 from weft.runtime.presence import holder_elsewhere
 
 STORE_SPARE_BYTES: Final = 256 * MIB
 """Free space that objects leave on a disk, because a full disk breaks everything else on it."""
-_DIGEST_BYTES: Final = 32
+_DERIVED_CHUNKS_MAX: Final = 1_024
+"""Chunks with a single stored digest whose block digests are kept in memory: 8 MiB, for 16 GiB of objects."""
 _CHUNKS: Final = ".chunks"
 _OUT_OF_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _LOST: Final = frozenset(
@@ -107,6 +118,7 @@ class Store(Closeable):
         self._now_s = now_s
         self._limit = (0.0, 0)
         """Until the first number, a time, at most this many bytes are reported as free, because more did not fit."""
+        self._derived_digests = lru_cache(_DERIVED_CHUNKS_MAX)(self._derive_digests)
         self._descriptor = self._take()
         try:
             self._find_objects()
@@ -164,36 +176,38 @@ class Store(Closeable):
             raise self._write_failed("create a file", error) from error
         return IncomingObject(self, object_hash, size_bytes, path, descriptor)
 
-    def read_chunk(self, object_hash: ObjectHash, index: int, into: memoryview) -> bytes:
-        """Read a chunk into `into`, which has the chunk's size; returns the chunk's SHA-256.
+    def read(self, object_hash: ObjectHash, offset: int, into: memoryview) -> bytes:
+        """Fill `into` with whole blocks of one chunk, and return the digests that verified them.
 
         Raises `ObjectNotFound`, `ObjectCorrupt` if the bytes have changed, and `StoreUnreadable` if they cannot be read
         now.
         """
         try:
-            return self._read_chunk(object_hash, index, into)
+            return self._read(object_hash, offset, into)
         except ObjectCorrupt:
             self._drop_cache(object_hash)
-            return self._read_chunk(object_hash, index, into)
+            return self._read(object_hash, offset, into)
 
-    def _read_chunk(self, object_hash: ObjectHash, index: int, into: memoryview) -> bytes:
-        digest = self._stored_digest(object_hash, index)
+    def _read(self, object_hash: ObjectHash, offset: int, into: memoryview) -> bytes:
+        digests = self._digests(object_hash, offset, len(into))
         path = self._path(object_hash)
         try:
-            count = self._disk.read(path, index * CHUNK_BYTES, into)
+            count = self._disk.read(path, offset, into)
         except FileNotFoundError as error:
             raise self._unknown(object_hash) from error
         except OSError as error:
             raise self._unreadable(object_hash, error) from error
-        if count < len(into) or hashlib.sha256(into).digest() != digest:
-            raise ObjectCorrupt(f"chunk {index} of {object_hash} is corrupt in {path}", hash=object_hash)
-        return digest
+        if count < len(into) or not matches(into, digests):
+            raise ObjectCorrupt(
+                f"chunk {offset // CHUNK_BYTES} of {object_hash} is corrupt in {path}", hash=object_hash
+            )
+        return digests
 
     def check_chunk(self, object_hash: ObjectHash, index: int, whole: "hashlib._Hash") -> int:
-        """Verify a chunk and add it to the hash of the object; returns its size. Raises like `read_chunk`."""
+        """Verify a chunk and add it to the hash of the object; returns its size. Raises like `read`."""
         size_bytes = self._size(object_hash)
         chunk = memoryview(bytearray(chunk_size(size_bytes, index)))
-        self.read_chunk(object_hash, index, chunk)
+        self.read(object_hash, index * CHUNK_BYTES, chunk)
         whole.update(chunk)
         return len(chunk)
 
@@ -303,14 +317,14 @@ class Store(Closeable):
             self._disk.remove(left_over)
         for path in self._objects.glob("??/*"):
             if path.suffix == _CHUNKS and not path.with_suffix("").exists():
-                # A crash between the two renames of `_keep`, or between the two removals, leaves the chunk hashes.
+                # A crash between the two renames of `_keep`, or between the two removals, leaves the digests.
                 self._disk.remove(path)
             if not is_content_hash(ObjectHash(path.name)):
                 continue
             size_bytes = path.stat().st_size
             chunks = path.with_name(path.name + _CHUNKS)
-            if _length(chunks) != chunk_count(size_bytes) * _DIGEST_BYTES:
-                # This store never leaves such a file. Without correct chunk hashes it cannot be served.
+            if _length(chunks) not in (block_count(size_bytes) * DIGEST_BYTES, chunk_count(size_bytes) * DIGEST_BYTES):
+                # This store never leaves such a file. Without correct digests it cannot be served.
                 self._disk.remove(path)
                 self._disk.remove(chunks)
                 continue
@@ -326,18 +340,34 @@ class Store(Closeable):
             raise self._unknown(object_hash)
         return size_bytes
 
-    def _stored_digest(self, object_hash: ObjectHash, index: int) -> bytes:
-        if not 0 <= index < chunk_count(self._size(object_hash)):
-            raise ObjectNotFound(f"{object_hash} has no chunk {index}", hash=object_hash)
-        path = self._path(object_hash)
-        digest = bytearray(_DIGEST_BYTES)
+    def _digests(self, object_hash: ObjectHash, offset: int, size_bytes: int) -> bytes:
+        """The digests that verify whole blocks of one chunk."""
+        object_bytes = self._size(object_hash)
+        if not 0 <= offset <= object_bytes - size_bytes:
+            raise ObjectNotFound(f"{object_hash} has no {size_bytes} bytes at offset {offset}", hash=object_hash)
+        path = self._path(object_hash).with_suffix(_CHUNKS)
+        index, offset_in_chunk = divmod(offset, CHUNK_BYTES)
         try:
-            count = self._disk.read(path.with_name(path.name + _CHUNKS), index * _DIGEST_BYTES, memoryview(digest))
+            if path.stat().st_size == block_count(object_bytes) * DIGEST_BYTES:
+                return self._stored_digests(path, offset // BLOCK_BYTES, block_count(size_bytes))
+            if size_bytes == chunk_size(object_bytes, index):
+                return self._stored_digests(path, index, 1)
         except OSError as error:
             raise self._unreadable(object_hash, error) from error
-        if count < _DIGEST_BYTES:
-            raise ObjectCorrupt(f"the chunk hashes of {object_hash} are truncated", hash=object_hash)
-        return bytes(digest)
+        start = offset_in_chunk // BLOCK_BYTES * DIGEST_BYTES
+        return self._derived_digests(object_hash, index)[start : start + block_count(size_bytes) * DIGEST_BYTES]
+
+    def _stored_digests(self, path: Path, first: int, count: int) -> bytes:
+        digests = bytearray(count * DIGEST_BYTES)
+        if self._disk.read(path, first * DIGEST_BYTES, memoryview(digests)) < len(digests):
+            raise ObjectCorrupt(f"the digests of {path.stem} are truncated", hash=path.stem)
+        return bytes(digests)
+
+    def _derive_digests(self, object_hash: ObjectHash, index: int) -> bytes:
+        """Verify a chunk that has a single digest, and compute those of its blocks."""
+        chunk = memoryview(bytearray(chunk_size(self._size(object_hash), index)))
+        self._read(object_hash, index * CHUNK_BYTES, chunk)
+        return block_digests(chunk)
 
     def _keep(self, draft: "IncomingObject", digests: bytes) -> None:
         """Give a complete file its name. The object exists only after the last rename."""
@@ -464,7 +494,7 @@ class IncomingObject:
         except OSError as error:
             raise self._store._write_failed("write", error, self._received_bytes) from error  # noqa: SLF001 — as above.
         self._whole.update(chunk)
-        self._digests += hashlib.sha256(chunk).digest()
+        self._digests += block_digests(chunk)
         self._received_bytes += len(chunk)
         self._store._note_written(len(chunk))  # noqa: SLF001 — as above.
 

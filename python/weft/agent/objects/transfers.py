@@ -1,8 +1,8 @@
 """Transfers of objects into and out of this node's store: handles each request of a peer about one.
 
-A transfer has a staging slot from its first answer to its end. There are only a few slots, so other requests wait in a
-bounded queue and are answered when a slot is free. A peer that falls silent loses its slot; otherwise a few crashed
-clients would block all others.
+A small object or part is in the message itself. A larger transfer has a staging slot from its first answer to its end.
+There are only a few slots, so other requests wait in a bounded queue and are answered when a slot is free. A peer that
+falls silent loses its slot; otherwise a few crashed clients would block all others.
 
 This file uses no threads and no network: requests and answers are values, and callers may use any thread. One transfer
 is handled by one thread at a time, and several transfers concurrently.
@@ -16,7 +16,10 @@ from typing import Final, NamedTuple
 
 from weft.agent.objects.staging import Slot, Staging
 from weft.agent.objects.store import IncomingObject, Store
+from weft.dataplane.object_digests import DIGEST_BYTES
 from weft.dataplane.object_messages import (
+    PUT_BYTES_MAX,
+    READ_BYTES_MAX,
     Answer,
     Chunk,
     Commit,
@@ -26,6 +29,9 @@ from weft.dataplane.object_messages import (
     Held,
     Keep,
     Offer,
+    Part,
+    Put,
+    Read,
     Request,
     Stage,
     Staged,
@@ -35,7 +41,7 @@ from weft.dataplane.object_messages import (
 from weft.dataplane.object_store_client import STAGING_IDLE_MS
 from weft.model.constants import TRANSFER_MS_BASE
 from weft.model.errors import BadFrame, Busy, ObjectCorrupt, ObjectNotFound, UnknownHandle, WeftError
-from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size
+from weft.model.object import BLOCK_BYTES, CHUNK_BYTES, ObjectHash, block_count, chunk_count, chunk_size
 
 STAGING_WAITING_MAX: Final = 256
 """Requests that may wait for a free slot. None waits longer than a transfer may take."""
@@ -109,6 +115,14 @@ class Transfers[ReplyTo]:
     def handle(self, sender: str, request: Request, reply_to: ReplyTo) -> Answer | None:
         """The answer to a request, or None if it has to wait for a slot; `next_waiting` returns it later."""
         try:
+            if isinstance(request, Read):
+                return self._read_part(request)
+            if isinstance(request, Put | Offer) and self._store.size_of(request.object_hash) is not None:
+                # Reported again, in case the first report was lost.
+                self._stored(request.object_hash)
+                return Held()
+            if isinstance(request, Put):
+                return self._put(request)
             if isinstance(request, Offer | Fetch):
                 return self._begin(sender, request, reply_to)
             return self._continue(sender, request)
@@ -141,18 +155,38 @@ class Transfers[ReplyTo]:
         for transfer_id in list(self._transfers):
             self._end(transfer_id)
 
+    def _put(self, request: Put) -> Answer:
+        if len(request.content) > PUT_BYTES_MAX:
+            raise BadFrame(f"an object in a message has at most {PUT_BYTES_MAX} bytes; offer a larger one")
+        with self._store.begin(request.object_hash, len(request.content)) as draft:
+            draft.append(memoryview(request.content))
+            draft.commit()
+        self._stored(request.object_hash)
+        return Succeeded()
+
+    def _read_part(self, request: Read) -> Answer:
+        object_bytes, start = self._held_bytes(request.object_hash), request.offset
+        if start < 0 or start % BLOCK_BYTES or not 0 <= request.size_bytes <= READ_BYTES_MAX:
+            raise BadFrame(f"a read begins at a block of {BLOCK_BYTES} bytes, and has at most {READ_BYTES_MAX}")
+        size_bytes = min(block_count(request.size_bytes) * BLOCK_BYTES, CHUNK_BYTES - start % CHUNK_BYTES)
+        content = bytearray(max(0, min(size_bytes, object_bytes - start)))
+        digests = self._read(request.object_hash, min(start, object_bytes), memoryview(content))
+        return Part(object_bytes=object_bytes, content=bytes(content), digests=digests)
+
+    def _held_bytes(self, object_hash: ObjectHash) -> int:
+        if (size_bytes := self._store.size_of(object_hash)) is None:
+            raise ObjectNotFound(f"this node has no copy of {object_hash}", hash=object_hash)
+        return size_bytes
+
+    def _read(self, object_hash: ObjectHash, offset: int, into: memoryview) -> bytes:
+        try:
+            return self._store.read(object_hash, offset, into)
+        except ObjectCorrupt:
+            self._found_corrupt(object_hash)
+            raise
+
     def _begin(self, sender: str, request: Offer | Fetch, reply_to: ReplyTo) -> Answer | None:
-        held_bytes = self._store.size_of(request.object_hash)
-        if isinstance(request, Offer):
-            size_bytes = request.size_bytes
-            if held_bytes is not None:
-                # Reported again, in case the first report was lost.
-                self._stored(request.object_hash)
-                return Held()
-        elif held_bytes is None:
-            raise ObjectNotFound(f"this node has no copy of {request.object_hash}", hash=request.object_hash)
-        else:
-            size_bytes = held_bytes
+        size_bytes = request.size_bytes if isinstance(request, Offer) else self._held_bytes(request.object_hash)
         self._end_earlier(sender, request.errand)
         with self._lock:
             if not self._staging.has_space:
@@ -211,7 +245,7 @@ class Transfers[ReplyTo]:
         if isinstance(request, Stage):
             if draft is not None:
                 raise BadFrame("cannot read from an upload")
-            return self._stage(transfer, request.index)
+            return self._stage(transfer, request)
         if isinstance(request, Keep | Finish):
             return Succeeded()
         if draft is None:
@@ -223,15 +257,14 @@ class Transfers[ReplyTo]:
             self._stored(transfer.object_hash)
         return Succeeded()
 
-    def _stage(self, transfer: _Transfer, index: int) -> Answer:
+    def _stage(self, transfer: _Transfer, request: Stage) -> Answer:
+        index = request.index
         if not 0 <= index < chunk_count(transfer.size_bytes):
             raise BadFrame(f"an object of {transfer.size_bytes} bytes has no chunk {index}")
         chunk = memoryview(bytearray(chunk_size(transfer.size_bytes, index)))
-        try:
-            digest = self._store.read_chunk(transfer.object_hash, index, chunk)
-        except ObjectCorrupt:
-            self._found_corrupt(transfer.object_hash)
-            raise
+        digest = self._read(transfer.object_hash, index * CHUNK_BYTES, chunk)
+        if not request.by_blocks and len(digest) > DIGEST_BYTES:
+            digest = hashlib.sha256(chunk).digest()
         transfer.slot.load(chunk)
         return Staged(size_bytes=len(chunk), digest=digest)
 
@@ -240,11 +273,6 @@ class Transfers[ReplyTo]:
             raise BadFrame(f"expected chunk {transfer.next_index}, not {request.index}")
         chunk = memoryview(bytearray(min(CHUNK_BYTES, chunk_size(transfer.size_bytes, request.index))))
         transfer.slot.unload(chunk)
-        if hashlib.sha256(chunk).digest() != request.digest:
-            raise ObjectCorrupt(
-                f"chunk {request.index} of {transfer.object_hash} was corrupted in transit",
-                hash=transfer.object_hash,
-            )
         draft.append(chunk)
         transfer.next_index += 1
 

@@ -48,7 +48,10 @@ Address = tuple[str, int]
 
 
 class ObjectWorker:
-    """The work on the objects of one incarnation of a node. `changed` is called when there is something to report."""
+    """The work on the objects of one incarnation of a node. `changed` is called when there is something to report.
+
+    For an object that a client has stored, `uploaded` is set instead.
+    """
 
     def __init__(
         self,
@@ -63,6 +66,7 @@ class ObjectWorker:
     ) -> None:
         self.tasks = ReplicationTasks()
         self.stock = stock
+        self.uploaded = asyncio.Event()
         self._changed = changed
         self._address_of = address_of
         self._clock = clock
@@ -265,7 +269,10 @@ class ObjectWorker:
 
     def _find(self, finding: ReplicaFinding) -> None:
         self.tasks.find(finding)
-        self._take_note(finding)
+        if finding.state == "held":
+            self.uploaded.set()
+        else:
+            self._take_note(finding)
 
     def _take_note(self, finding: ReplicaFinding) -> None:
         """Log every lost copy, since it may be the first sign of a failing disk, and send a heartbeat."""

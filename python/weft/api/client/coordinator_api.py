@@ -21,10 +21,10 @@ from weft.api.client.retry import perform
 from weft.api.cluster import ClusterBody, ClusterCreated, ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointBody, EndpointInfo, EndpointList, EndpointRegisteredBody
 from weft.api.engine_nodes import RegistrationBody, RegistrationReply
-from weft.api.heartbeat import BeatBody, BeatReply
-from weft.api.names import NameBody, NameInfo, NameList, NameRemoved
+from weft.api.heartbeat import BeatBody, BeatReply, UploadsBody
+from weft.api.names import NameBody, NameInfo, NameList, NameLocation, NameRemoved
 from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody, NodeStanding
-from weft.api.objects import OBJECT_LIST_MAX, ObjectBody, ObjectInfo, ObjectList, ObjectTargets, ReplicaBody
+from weft.api.objects import OBJECT_LIST_MAX, ObjectInfo, ObjectList, ObjectTargets, ReplicaBody, Upload, UploadBody
 from weft.api.overview import OverviewPart
 from weft.api.ranges import JoinRangeBody, RangeInfo
 from weft.api.regions import (
@@ -167,6 +167,10 @@ class CoordinatorApi:
     def beat(self, node_id: str, body: BeatBody, timeout_s: float | None = None) -> Flow[BeatReply]:
         """Send a heartbeat and wait for news about what the node should hold."""
         return self._ask("beat", BeatReply, timeout_s, node_id, body=body, wait_ms=body.wait_ms)
+
+    def report_uploads(self, node_id: str, body: UploadsBody, timeout_s: float | None = None) -> Flow[Done]:
+        """Report new objects between two heartbeats."""
+        return self._ask("report_uploads", Done, timeout_s, node_id, body=body)
 
     def admission(self, node_id: str, key: str = "") -> Flow[Done]:
         """Raises NodeBanned if an operator has removed this machine."""
@@ -399,12 +403,14 @@ class CoordinatorApi:
         """Delete a cache. Raises CacheNotFound."""
         return self._ask("delete_cache", CacheDeletedBody, None, name)
 
-    def register_object(
-        self, object_hash: str, size_bytes: int, replicas: int, timeout_s: float | None = None
-    ) -> Flow[Done]:
-        """Register an object. An existing registration stays as it is."""
-        body = ObjectBody(hash=object_hash, size=size_bytes, rf=replicas)
-        return self._ask("register_object", Done, timeout_s, body=body)
+    def begin_upload(self, object_hash: str, size_bytes: int, replicas: int) -> Flow[Upload]:
+        """Register an object, and get its targets. An existing registration can only get more replicas."""
+        return self._ask("begin_upload", Upload, None, body=UploadBody(hash=object_hash, size=size_bytes, rf=replicas))
+
+    def await_holders(self, object_hash: str, nodes: Sequence[str], wait_ms: int) -> Flow[ObjectInfo]:
+        """An object, once these nodes have reported their copies or the time is over. Raises ObjectNotFound."""
+        query = {"nodes": ",".join(nodes), "wait_ms": wait_ms}
+        return self._ask("show_object_holders", ObjectInfo, None, object_hash, query=query, wait_ms=wait_ms)
 
     def object(self, object_hash: str, timeout_s: float | None = None) -> Flow[ObjectInfo]:
         """An object and its holders. Raises ObjectNotFound."""
@@ -474,6 +480,10 @@ class CoordinatorApi:
         """The object that a name leads to. Raises ObjectNotFound."""
         return self._ask("show_name", NameInfo, timeout_s, name)
 
+    def locate_name(self, name: str) -> Flow[NameLocation]:
+        """The same, with the object's holders. Raises ObjectNotFound."""
+        return self._ask("locate_name", NameLocation, None, query={"name": name})
+
     def names(
         self,
         under: str = "",
@@ -481,10 +491,14 @@ class CoordinatorApi:
         after: str = "",
         limit: int = OBJECT_LIST_MAX,
         itself: bool = False,
+        shallow: bool = False,
         timeout_s: float | None = None,
     ) -> Flow[NameList]:
-        """One page of the names in a folder and below it; with `itself`, first the name of the folder."""
-        query = {"under": under, "after": after, "limit": limit} | _given(itself=itself)
+        """One page of the names in a folder and below it; with `itself`, first the name of the folder.
+
+        With `shallow`, a subfolder is listed only up to its first file.
+        """
+        query = {"under": under, "after": after, "limit": limit} | _given(itself=itself, shallow=shallow)
         return self._ask("list_names", NameList, timeout_s, query=query)
 
     def mark_missing(self, object_hash: str, node_id: str, timeout_s: float | None = None) -> Flow[Done]:

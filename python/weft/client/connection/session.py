@@ -64,6 +64,8 @@ class Session(Closeable):
         self._rng = rng or system_rng()
         self.coordinator = CoordinatorApi(token, timeout_s)
         self.attachments: weakref.WeakSet[Leased] = weakref.WeakSet()
+        self.on_close: list[Callable[[], None]] = []
+        """Called before the endpoint is closed."""
         self._caller: tuple[Endpoint, Connector] | None = None
         self._endpoint_lock = threading.Lock()
         self._directory = Directory()
@@ -158,6 +160,8 @@ class Session(Closeable):
                 attachment.finish()
         if kept:
             return
+        for close in self.on_close:
+            close()
         with self._endpoint_lock:
             if self._caller is not None:
                 self._caller[0].close()

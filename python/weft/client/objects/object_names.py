@@ -12,6 +12,7 @@ from typing import Final
 
 from weft.api.client.coordinator_api import CoordinatorApi
 from weft.api.client.flow import Flow
+from weft.api.objects import ObjectInfo
 from weft.model.errors import BadArgument, InvalidField, ObjectNotFound
 from weft.model.object import ObjectHash, parse_object_hash
 from weft.model.object_name import parse_object_name
@@ -24,20 +25,29 @@ _BEGINNING: Final = re.compile(rf"[0-9a-fA-F]{{{BEGINNING_MIN},63}}")
 _DIGITS: Final = re.compile(r"[0-9a-fA-F]{1,63}")
 
 
-def find_object(coordinator: CoordinatorApi, text: str) -> Flow[ObjectHash]:
-    """The hash of the object that `text` stands for. A name comes before a hash that begins in the same way.
+def find_object(coordinator: CoordinatorApi, text: str) -> Flow[ObjectInfo]:
+    """The object that `text` stands for, and its holders. A name comes before a hash that begins in the same way.
 
     Raises ObjectNotFound, and BadArgument if several objects begin like this.
     """
-    if re.fullmatch(r"[0-9a-fA-F]{64}", text):
-        return parse_object_hash(text)
     try:
-        found = yield from coordinator.named(parse_object_name(text))
-        return ObjectHash(found.hash)
+        location = yield from coordinator.locate_name(parse_object_name(text))
     except InvalidField:
-        return parse_object_hash(text)
+        object_hash = parse_object_hash(text)
     except ObjectNotFound:
-        pass
+        object_hash = yield from _completed_hash(coordinator, text)
+    else:
+        if location.object is None:
+            raise no_object(location.named.hash, BEGINNING_MIN)
+        return location.object
+    try:
+        return (yield from coordinator.object(object_hash))
+    except ObjectNotFound as error:
+        raise no_object(object_hash, BEGINNING_MIN) from error
+
+
+def _completed_hash(coordinator: CoordinatorApi, text: str) -> Flow[ObjectHash]:
+    """The hash that begins with a text, or else the text as a whole hash."""
     if _BEGINNING.fullmatch(text):
         beginning = text.lower()
         listed = yield from coordinator.objects(after=beginning, limit=2)

@@ -1,36 +1,52 @@
-"""Reads parts of an object like a file, and fetches only the chunks that these parts are in."""
+"""Reads parts of an object like a file. It fetches the blocks that are read, and reads ahead in a sequential scan."""
 
 import io
 import os
-from collections import OrderedDict
 from collections.abc import Buffer, Callable
-from typing import Final
+from typing import Final, NamedTuple
 
+from weft.dataplane.object_messages import READ_BYTES_MAX
 from weft.model.errors import BadArgument
-from weft.model.object import CHUNK_BYTES
+from weft.model.object import BLOCK_BYTES, CHUNK_BYTES, block_count, chunk_size
 
-_KEPT_CHUNKS: Final = 2
+_KEPT_BYTES_MAX: Final = 2 * CHUNK_BYTES
 """Readers of column formats go back and forth between the end of a file and one part of it."""
+_KEPT_PARTS_MAX: Final = 64
+"""They are searched one by one."""
+_BUFFER_BYTES: Final = 8 << 10
+"""Much smaller than a block, so that filling the buffer seldom fetches a second one."""
 
 
 class StoredFile(io.BufferedReader):
     """An object as a buffered file. Libraries ask for its `size`, to read from its end."""
 
-    def __init__(self, reader: "ObjectReader", buffer_size: int) -> None:
-        super().__init__(reader, buffer_size)
+    def __init__(self, reader: "ObjectReader") -> None:
+        super().__init__(reader, _BUFFER_BYTES)
         self.size = reader.size
 
 
-class ObjectReader(io.RawIOBase):
-    """An object as a file that can be read and searched. For one thread, like other files."""
+class _Part(NamedTuple):
+    """Fetched bytes. `scan_start` is where the sequential scan began that has led to them."""
 
-    def __init__(self, name: str, size_bytes: int, read_chunk: Callable[[int], bytearray]) -> None:
+    offsets: range
+    content: bytes | bytearray
+    scan_start: int
+
+
+class ObjectReader(io.RawIOBase):
+    """An object as a file that can be read and searched. For one thread, like other files.
+
+    `fetch` gets a whole chunk, or blocks of one chunk up to `READ_BYTES_MAX`.
+    """
+
+    def __init__(self, name: str, size_bytes: int, fetch: Callable[[range], bytes | bytearray]) -> None:
         super().__init__()
         self.name = name
         self.size = size_bytes
-        self._read_chunk = read_chunk
+        self._fetch = fetch
         self._position = 0
-        self._chunks: OrderedDict[int, bytearray] = OrderedDict()
+        self._parts: list[_Part] = []
+        """The most recently used one is first."""
 
     def readable(self) -> bool:
         """An object can be read."""
@@ -53,21 +69,49 @@ class ObjectReader(io.RawIOBase):
         return self._position
 
     def readinto(self, buffer: Buffer, /) -> int:
-        """Fill a buffer as far as the current chunk reaches."""
+        """Fill a buffer as far as the current part reaches."""
         into = memoryview(buffer).cast("B")
-        if self._position >= self.size or not into:
-            return 0
-        index, start = divmod(self._position, CHUNK_BYTES)
-        part = memoryview(self._chunk(index))[start : start + len(into)]
-        into[: len(part)] = part
-        self._position += len(part)
-        return len(part)
+        taken = self._take(len(into))
+        into[: len(taken)] = taken
+        return len(taken)
 
-    def _chunk(self, index: int) -> bytearray:
-        chunk = self._chunks.pop(index, None)
-        if chunk is None:
-            while len(self._chunks) >= _KEPT_CHUNKS:
-                self._chunks.popitem(last=False)
-            chunk = self._read_chunk(index)
-        self._chunks[index] = chunk
-        return chunk
+    def readall(self) -> bytes:
+        """Read to the end."""
+        rest = io.BytesIO()
+        while taken := self._take(self.size - self._position):
+            rest.write(taken)
+        return rest.getvalue()
+
+    def _take(self, wanted_bytes: int) -> memoryview:
+        """The next bytes, as far as one part has them."""
+        if self._position >= self.size or not wanted_bytes:
+            return memoryview(b"")
+        part = next((one for one in self._parts if self._position in one.offsets), None)
+        if part is None:
+            part = self._fetch_part(wanted_bytes)
+        self._parts = [part, *(one for one in self._parts if one is not part)]
+        taken = memoryview(part.content)[self._position - part.offsets.start :][:wanted_bytes]
+        self._position += len(taken)
+        return taken
+
+    def _fetch_part(self, wanted_bytes: int) -> _Part:
+        start = self._position - self._position % BLOCK_BYTES
+        scan_start = next((one.scan_start for one in self._parts if one.offsets.stop == start), start)
+        # Readahead of half of the scan so far wastes at most a third of what is fetched.
+        size_bytes = max(self._position - start + wanted_bytes, (start - scan_start) // 2)
+        offsets = self._offsets(start, size_bytes)
+        while (
+            len(self._parts) >= _KEPT_PARTS_MAX
+            or sum(len(one.offsets) for one in self._parts) + len(offsets) > _KEPT_BYTES_MAX
+        ):
+            self._parts.pop()
+        return _Part(offsets, self._fetch(offsets), scan_start)
+
+    def _offsets(self, start: int, size_bytes: int) -> range:
+        """What to fetch first of these bytes: their chunk if they are most of it, and otherwise some blocks."""
+        index = start // CHUNK_BYTES
+        chunk = range(index * CHUNK_BYTES, index * CHUNK_BYTES + chunk_size(self.size, index))
+        stop = min(chunk.stop, start + block_count(size_bytes) * BLOCK_BYTES)
+        if 4 * (stop - start) >= 3 * len(chunk):
+            return chunk
+        return range(start, min(stop, start + READ_BYTES_MAX))

@@ -16,17 +16,18 @@ import hashlib
 import io
 import os
 import random
-import secrets
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
 
 from weft.api.client.flow import Flow, Pause, now
 from weft.api.names import NameInfo
-from weft.api.objects import NOT_LISTED_YET, ObjectInfo, ObjectTargets
+from weft.api.objects import NOT_LISTED_YET, ObjectInfo, ObjectTargets, Upload
 from weft.client.connection.session import Session
 from weft.client.objects.file_target import fetch_into_file, fetch_into_path, writable_bytes
+from weft.client.objects.kept_holders import KeptHolders
 from weft.client.objects.object_content import (
     BufferSink,
     BytesSource,
@@ -39,7 +40,6 @@ from weft.client.objects.object_content import (
     open_content,
 )
 from weft.client.objects.object_names import (
-    BEGINNING_MIN,
     HASH_DIGITS,
     find_object,
     no_object,
@@ -47,12 +47,11 @@ from weft.client.objects.object_names import (
     without_scheme,
 )
 from weft.client.objects.object_reader import ObjectReader, StoredFile
-from weft.dataplane import Holder, Sink, Source, retry_transfer
+from weft.dataplane import Holder, Sink, Source
 from weft.dataplane.buffers import memory_of
-from weft.dataplane.connector import Connector
+from weft.dataplane.object_messages import READ_BYTES_MAX
 from weft.model.errors import (
     BadArgument,
-    Disconnected,
     InvalidField,
     NotFound,
     ObjectConflict,
@@ -60,22 +59,17 @@ from weft.model.errors import (
     ObjectNotFound,
     ObjectNotStored,
     ObjectUnavailable,
-    TimedOut,
     WeftError,
 )
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size
 from weft.model.object_name import OWN_FOLDER, parse_object_name
-from weft.model.remedy import MTU_REMEDY
 from weft.runtime.call_threads import CallThreads
 
 _TARGETS_AT_ONCE: Final = 8
 """Threads of one put; each keeps a chunk in memory."""
-_REPORTED_S: Final = 10.0
+_REPORTED_MS: Final = 10_000
 """How long a put waits for the coordinator to learn what the nodes hold, before and after the transfer."""
 _RECHECK_S: Final = 0.5
-_ERRAND_BITS: Final = 63
-_BUFFER_BYTES: Final = 128 << 10
-"""Small reads of an open object are answered from a buffer of this size."""
 
 
 class Stored(Struct, frozen=True, kw_only=True):
@@ -98,6 +92,7 @@ class Objects:
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._holders = KeptHolders(session)
 
     def put(self, content: Any, replicas: int, *, name: str | None = None, progress: Progress | None = None) -> Stored:
         """Store an object on `replicas` nodes, and then give it its name, if it has one.
@@ -132,8 +127,8 @@ class Objects:
         progress: Progress | None,
     ) -> Stored:
         coordinator = self._session.coordinator
-        self._session.ask(coordinator.register_object(object_hash, size_bytes, replicas))
-        registered = self._session.ask(coordinator.object(object_hash))
+        upload = self._session.ask(coordinator.begin_upload(object_hash, size_bytes, replicas))
+        registered = upload.object
         if registered.size != size_bytes:
             raise ObjectConflict(
                 f"object {object_hash} is registered with {registered.size} bytes and has {size_bytes}",
@@ -144,7 +139,7 @@ class Objects:
         if progress is not None:
             source = CountedSource(source, ProgressCounter(progress))
         try:
-            stored, reasons = self._put_on_targets(object_hash, size_bytes, source, registered.rf)
+            stored, reasons = self._put_on_targets(upload, source)
         except BadArgument:
             if not (registered.replicas or registered.offline):
                 # The content has changed or cannot be read any more, so nothing will ever have this hash.
@@ -162,7 +157,8 @@ class Objects:
                 nodes=stored,
                 reasons=reasons,
             )
-        self._session.ask(_await_holders(self._session, object_hash, frozenset(stored)))
+        if not {*stored} <= {*registered.replicas}:
+            self._session.ask(coordinator.await_holders(object_hash, stored, _REPORTED_MS))
         return Stored(
             object_hash=object_hash,
             size_bytes=size_bytes,
@@ -187,9 +183,7 @@ class Objects:
             self._get(found, open_sink)
 
         if into is None:
-            buffer = bytearray(found.size)
-            self._get(found, lambda: BufferSink(memoryview(buffer)))
-            return bytes(buffer)
+            return self.read(found)
         if isinstance(into, str | os.PathLike):
             fetch_into_path(fill, into)
             return found.size
@@ -204,29 +198,35 @@ class Objects:
             self._get(found, lambda: BufferSink(target))
         return found.size
 
-    def open(self, name: str) -> io.BufferedReader:
-        """Open an object for reading any part of it, like a file. Only the chunks that are read are fetched.
+    def read(self, found: ObjectInfo) -> bytes:
+        """Fetch and verify an object that was located."""
+        if found.size <= READ_BYTES_MAX:
+            return bytes(self._read_part(found, range(found.size)))
+        buffer = bytearray(found.size)
+        self._get(found, lambda: BufferSink(memoryview(buffer)))
+        return bytes(buffer)
 
-        Each chunk has 16 MiB and is checked against the digest that was stored with the object.
+    def open(self, name: str, found: ObjectInfo | None = None) -> io.BufferedReader:
+        """Open an object for reading any part of it, like a file. Pass `found` if the name was located already.
+
+        Only the blocks that are read are fetched, and more during a sequential scan. Each block has 64 KiB, and is
+        checked against the digest that was stored with the object.
         """
-        found = self.locate(name)
+        found = found or self.locate(name)
+        return StoredFile(ObjectReader(name, found.size, partial(self._read_part, found)))
 
-        def read_chunk(index: int) -> bytearray:
-            return self._from_any_holder(
-                found, lambda holder, errand: holder.get_chunk(ObjectHash(found.hash), found.size, index, errand)
-            )
-
-        return StoredFile(ObjectReader(name, found.size, read_chunk), _BUFFER_BYTES)
-
-    def names(self, under: str = "") -> Iterator[NameInfo]:
+    def names(self, under: str = "", *, shallow: bool = False) -> Iterator[NameInfo]:
         """Yield the names in a folder and below it, in order; all names by default.
 
-        Folders that programs have made in a mounted folder are left out.
+        Folders that programs have made in a mounted folder are left out. With `shallow`, the names in a subfolder may
+        be skipped after its first file.
         """
         after = ""
         while True:
-            page = self._session.ask(self._session.coordinator.names(without_scheme(under), after=after))
-            yield from (one for one in page.names if not one.is_folder and not one.name.startswith(f"{OWN_FOLDER}/"))
+            page = self._session.ask(
+                self._session.coordinator.names(without_scheme(under), after=after, shallow=shallow)
+            )
+            yield from (one for one in page.names if is_listed(one))
             if page.next is None:
                 return
             after = page.next
@@ -261,36 +261,33 @@ class Objects:
 
     def locate(self, object_hash: str) -> ObjectInfo:
         """An object and its holders, by name, hash or the first 16 digits of the hash. Raises `ObjectNotFound`."""
-        name = self._session.ask(find_object(self._session.coordinator, without_scheme(object_hash)))
-        try:
-            return self._session.ask(self._session.coordinator.object(name))
-        except ObjectNotFound as error:
-            raise no_object(name, BEGINNING_MIN) from error
+        return self._session.ask(find_object(self._session.coordinator, without_scheme(object_hash)))
 
-    def _put_on_targets(
-        self, object_hash: ObjectHash, size_bytes: int, source: Source, wanted: int
-    ) -> tuple[list[str], dict[str, str]]:
+    def _put_on_targets(self, upload: Upload, source: Source) -> tuple[list[str], dict[str, str]]:
         """Return the nodes that stored it, and for the others the reason, whether or not they were tried.
 
         Raises `BadArgument` if the content has changed since it was hashed, because no other node would take it either.
         """
+        object_hash, size_bytes, wanted = ObjectHash(upload.object.hash), upload.object.size, upload.object.rf
+
+        def put(holder: Holder, errand: int) -> None:
+            holder.put(object_hash, size_bytes, source, errand)
+
+        known: ObjectTargets | None = upload.targets
         stored: list[str] = []
         reasons: dict[str, str] = {}
         passed_over: dict[str, str] = {}
         with CallThreads(_TARGETS_AT_ONCE, "weft put") as threads:
             while len(stored) < wanted:
-                answer = self._session.ask(_await_targets(self._session, object_hash, sorted(reasons)))
-                passed_over = answer.passed_over
+                answer = self._session.ask(_await_targets(self._session, object_hash, sorted(reasons), known))
+                known, passed_over = None, answer.passed_over
                 fresh = [node_id for node_id in answer.targets if node_id not in stored][: wanted - len(stored)]
                 if not fresh:
                     break
                 if isinstance(source, CountedSource):
                     source.expect(size_bytes * len(fresh))
-                connector = self._session.connector()
-                tries = {
-                    node_id: threads.submit(_put_on, connector, node_id, object_hash, size_bytes, source)
-                    for node_id in fresh
-                }
+                self._holders.prepare(fresh)
+                tries = {node_id: threads.submit(self._holders.use, node_id, put) for node_id in fresh}
                 for node_id, attempt in tries.items():
                     try:
                         attempt.result()
@@ -310,21 +307,29 @@ class Objects:
 
     def _get(self, found: ObjectInfo, open_sink: "Callable[[], Sink]") -> None:
         """Fetch the object into a new sink, from the first holder that works."""
+        if found.size <= READ_BYTES_MAX:
+            open_sink().append(memoryview(self._read_part(found, range(found.size))))
+            return
         self._from_any_holder(
             found, lambda holder, errand: holder.get(ObjectHash(found.hash), found.size, open_sink(), errand)
+        )
+
+    def _read_part(self, found: ObjectInfo, part: range) -> bytes | bytearray:
+        return self._from_any_holder(
+            found, lambda holder, errand: holder.read(ObjectHash(found.hash), found.size, part, errand)
         )
 
     def _from_any_holder[T](self, found: ObjectInfo, work: Callable[[Holder, int], T]) -> T:
         """The result of the first holder with which the work succeeds."""
         object_hash = ObjectHash(found.hash)
-        connector = self._session.connector()
         holders = list(found.replicas)
         # Random order, so that many readers of one object do not all start with the same holder.
         random.shuffle(holders)
         reasons: dict[str, str] = {}
         for node_id in holders:
+            self._holders.prepare([node_id])
             try:
-                return _with_holder(connector, node_id, work)
+                return self._holders.use(node_id, work)
             except (ObjectCorrupt, ObjectNotFound) as error:
                 reasons[node_id] = str(error)
                 self._report_wrong_copy(object_hash, node_id)
@@ -341,6 +346,11 @@ class Objects:
         """Report a holder whose bytes were wrong, so that it checks its copy. The get does not depend on this."""
         with contextlib.suppress(WeftError):
             self._session.ask(self._session.coordinator.mark_missing(object_hash, node_id))
+
+
+def is_listed(named: NameInfo) -> bool:
+    """Whether programs see a name in lists: it is neither a folder nor one of Weft's own."""
+    return not named.is_folder and not named.name.startswith(f"{OWN_FOLDER}/")
 
 
 def _hash_of(file: Any) -> ObjectHash:
@@ -362,43 +372,15 @@ def _check_unchanged(object_hash: ObjectHash, size_bytes: int, source: Source) -
         raise BadArgument("the content changed during the put; put it again when nothing writes to it")
 
 
-def _with_holder[T](connector: Connector, node_id: str, work: Callable[[Holder, int], T]) -> T:
-    errand = secrets.randbits(_ERRAND_BITS)
-
-    def attempt() -> T:
-        with Holder(connector.connect(node_id), node_id) as holder:
-            return work(holder, errand)
-
-    try:
-        return retry_transfer(attempt)
-    except (TimedOut, Disconnected) as error:
-        if not connector.drops_large_packets(node_id):
-            raise
-        raise type(error)(f"small packets reach {node_id}, but large packets do not. {MTU_REMEDY}") from error
-
-
-def _put_on(connector: Connector, node_id: str, object_hash: ObjectHash, size_bytes: int, source: Source) -> None:
-    _with_holder(connector, node_id, lambda holder, errand: holder.put(object_hash, size_bytes, source, errand))
-
-
-def _await_targets(session: Session, object_hash: ObjectHash, without: list[str]) -> Flow[ObjectTargets]:
+def _await_targets(
+    session: Session, object_hash: ObjectHash, without: list[str], known: ObjectTargets | None
+) -> Flow[ObjectTargets]:
     """The nodes to store an object on. A coordinator that has just started knows too few, until the others report."""
-    deadline_s = (yield from now()) + _REPORTED_S
+    deadline_s = (yield from now()) + _REPORTED_MS / 1_000
+    answer = known or (yield from session.coordinator.object_targets(object_hash, without))
     while True:
-        answer = yield from session.coordinator.object_targets(object_hash, without)
         is_early = len(answer.targets) <= len(answer.passed_over) and NOT_LISTED_YET in answer.passed_over.values()
         if not is_early or (yield from now()) > deadline_s:
             return answer
         yield Pause(_RECHECK_S)
-
-
-def _await_holders(session: Session, object_hash: ObjectHash, nodes: frozenset[str]) -> Flow[None]:
-    """Wait until the coordinator has a report from all these nodes, or the time is over."""
-    deadline_s = (yield from now()) + _REPORTED_S
-    pause_s = 0.01
-    while True:
-        found = yield from session.coordinator.object(object_hash)
-        if nodes <= {*found.replicas, *found.offline} or (yield from now()) > deadline_s:
-            return
-        yield Pause(pause_s)
-        pause_s = min(2 * pause_s, _RECHECK_S)
+        answer = yield from session.coordinator.object_targets(object_hash, without)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from weft.api.heartbeat import PEERS_VERSION, BeatBody, BeatReply, ExtentSource, StoreTarget, TargetExtent
-from weft.api.nodes import body_to_stats
+from weft.api.nodes import Done, body_to_stats
 from weft.api.server import Call
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers, outcome_of
@@ -28,7 +28,7 @@ from weft.ledger.core.holdings import AssignedExtent, target_extents, target_gen
 from weft.ledger.core.lender_reports import LenderReport, is_provisional
 from weft.ledger.core.node import existing_node
 from weft.ledger.core.region import USABLE_STATES
-from weft.model.errors import NodeNotFound, WeftError
+from weft.model.errors import IncarnationRetired, NodeNotFound, WeftError
 from weft.model.ids import Generation, NodeId, RegionId, format_incarnation, parse_incarnation, parse_node_id
 from weft.model.node import NodeStatus
 from weft.model.region import Replica
@@ -68,6 +68,15 @@ class HeartbeatHandlers:
         except NodeNotFound:
             check_admitted(self._writer.state, node_id)  # It was removed while it waited.
             raise
+
+    async def report_uploads(self, call: Call) -> Done:
+        """POST /nodes/{node_id}/uploads."""
+        node_id, incarnation = parse_node_id(call.path["node_id"]), parse_incarnation(call.body.incarnation)
+        check_admitted(self._writer.state, node_id)
+        if existing_node(self._writer.state, node_id).incarnation != incarnation:
+            raise IncarnationRetired(f"this is not the running node {node_id}; send a heartbeat first", node_id=node_id)
+        await self._repair.receive(node_id, incarnation, call.body.store, is_of_uploads=True)
+        return Done()
 
     async def _beat(self, node_id: NodeId, call: Call) -> BeatReply:
         body = call.body

@@ -1,13 +1,15 @@
 """The HTTP handlers for names of objects: give, show, list and remove them."""
 
-from collections.abc import Iterable
-from itertools import chain, islice, takewhile
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Final
 
 from msgspec import UNSET
 
 from weft.api.fields import copy_fields, iso_time
-from weft.api.names import NameInfo, NameList, NameRemoved
+from weft.api.names import NameInfo, NameList, NameLocation, NameRemoved
 from weft.api.server import Call
+from weft.coordinator.handlers.objects import object_info
 from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
 from weft.ledger.core.object_names import existing_name, named_by
@@ -17,6 +19,9 @@ from weft.model.commands import NameObject, UnnameObject
 from weft.model.events import Event, ObjectDeleted, ObjectNamed
 from weft.model.object import parse_object_hash
 from weft.model.object_name import NamedObject, ObjectName, parse_object_name
+
+_AFTER_ALL: Final = "\U0010ffff"
+"""Sorts after every letter of a name."""
 
 
 class NameHandlers:
@@ -44,6 +49,13 @@ class NameHandlers:
         """GET /names/{object_name}."""
         return self._describe(existing_name(self._writer.state, parse_object_name(call.path["object_name"])))
 
+    async def locate_name(self, call: Call) -> NameLocation:
+        """GET /objects/named."""
+        named = existing_name(self._writer.state, parse_object_name(call.query.name))
+        stored = self._writer.state.objects.get(named.object_hash)
+        found = None if stored is None or stored.deleting else object_info(stored, self._repair.nodes)
+        return NameLocation(named=self._describe(named), object=found)
+
     async def unname_object(self, call: Call) -> NameRemoved:
         """DELETE /names/{object_name}."""
         command = UnnameObject(
@@ -58,15 +70,19 @@ class NameHandlers:
         """GET /names, a page of them."""
         query, names = call.query, self._writer.state.names
         folder = f"{query.under.strip('/')}/" if query.under.strip("/") else ""
-        following = self._in_order().after(max(query.after, folder))
-        below = takewhile(lambda name: name.startswith(folder), following)
-        itself = [ObjectName(query.under)] if query.itself and query.under in names else []
-        page = list(islice(chain(itself, below), query.limit + 1))
-        found = [names.get(name) for name in page[: query.limit]]
-        return NameList(
-            names=[self._describe(one) for one in found if one is not None],
-            next=page[query.limit - 1] if len(page) > query.limit else None,
-        )
+        own = names.get(ObjectName(query.under)) if query.itself else None
+        below = self._below(folder, query.after, is_shallow=query.shallow)
+        page = list(islice(chain([] if own is None else [self._describe(own)], below), query.limit + 1))
+        return NameList(names=page[: query.limit], next=page[query.limit - 1].name if len(page) > query.limit else None)
+
+    def _below(self, folder: str, after: str, *, is_shallow: bool) -> Iterator[NameInfo]:
+        """The names that begin with `folder` and follow `after`."""
+        following = self._in_order().after(max(after, folder))
+        while (name := next(following, None)) is not None and name.startswith(folder):
+            info = self._describe(existing_name(self._writer.state, name))
+            yield info
+            if is_shallow and info.is_file and (slash := name.find("/", len(folder))) >= 0:
+                following = self._in_order().after(name[: slash + 1] + _AFTER_ALL)
 
     def _replan_after_deletion(self, events: Iterable[Event]) -> bool:
         """Have the copies of a deleted object removed soon; returns whether there is one."""

@@ -4,9 +4,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from weft.api.nodes import Done
-from weft.api.objects import ObjectInfo, ObjectList, ObjectState, ObjectTargets
+from weft.api.objects import ObjectInfo, ObjectList, ObjectState, ObjectTargets, Upload
 from weft.api.server import Call
 from weft.coordinator.repair.object_repair import ObjectRepair
+from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
 from weft.ledger.core.object import existing_object
 from weft.ledger.core.object_placement import targets
@@ -28,8 +29,9 @@ _STATES: Final[Mapping[Health, ObjectState]] = {
 class ObjectHandlers:
     """Handles requests for objects and their copies."""
 
-    def __init__(self, writer: Writer, repair: ObjectRepair) -> None:
+    def __init__(self, writer: Writer, changes: Changes, repair: ObjectRepair) -> None:
         self._writer = writer
+        self._changes = changes
         self._repair = repair
 
     async def register_object(self, call: Call) -> Done:
@@ -41,6 +43,20 @@ class ObjectHandlers:
         await self._writer.submit(command, call.cause)
         return Done()
 
+    async def begin_upload(self, call: Call) -> Upload:
+        """POST /objects."""
+        await self.register_object(call)
+        found = existing_object(self._writer.state, parse_object_hash(call.body.hash))
+        return Upload(object=object_info(found, self._repair.nodes), targets=self._targets(found, []))
+
+    async def show_object_holders(self, call: Call) -> ObjectInfo:
+        """GET /objects/{hash}/holders."""
+        object_hash, nodes = parse_object_hash(call.path["hash"]), set(_node_ids(call.query.nodes, "nodes"))
+        await self._changes.until(
+            lambda: nodes.issubset(existing_object(self._writer.state, object_hash).replicas), call.query.wait_ms
+        )
+        return await self.show_object(call)
+
     async def delete_object(self, call: Call) -> Done:
         """DELETE /object/{hash}. It is gone at once; holders delete their copies after their next heartbeat."""
         command = DeleteObject(object_hash=parse_object_hash(call.path["hash"]))
@@ -51,12 +67,14 @@ class ObjectHandlers:
     async def show_object(self, call: Call) -> ObjectInfo:
         """GET /object/{hash}."""
         found = existing_object(self._writer.state, parse_object_hash(call.path["hash"]))
-        return _info(found, self._repair.nodes)
+        return object_info(found, self._repair.nodes)
 
     async def show_object_targets(self, call: Call) -> ObjectTargets:
         """GET /objects/{hash}/targets."""
         found = existing_object(self._writer.state, parse_object_hash(call.path["hash"]))
-        without = [parse_node_id(node_id, "without") for node_id in call.query.without.split(",") if node_id]
+        return self._targets(found, _node_ids(call.query.without, "without"))
+
+    def _targets(self, found: StoredObject, without: list[NodeId]) -> ObjectTargets:
         chosen = targets(found, self._repair.nodes, self._repair.takers, without)
         few = found.replicas_wanted - len(chosen)
         passed_over = self._repair.passed_over(found, {*chosen, *without}, few) if few > 0 else {}
@@ -102,7 +120,7 @@ class ObjectHandlers:
         else:
             page = replication.page(query.after, query.limit + 1)
         return ObjectList(
-            objects=[_info(one, nodes) for one in page[: query.limit]],
+            objects=[object_info(one, nodes) for one in page[: query.limit]],
             next=page[query.limit - 1].object_hash if len(page) > query.limit else None,
             total=len(self._writer.state.objects) - replication.deleted_count,
             under_replicated=replication.under_replicated_count(),
@@ -115,7 +133,12 @@ class ObjectHandlers:
         )
 
 
-def _info(found: StoredObject, nodes: Mapping[NodeId, StoreNode]) -> ObjectInfo:
+def _node_ids(text: str, field: str) -> list[NodeId]:
+    return [parse_node_id(node_id, field) for node_id in text.split(",") if node_id]
+
+
+def object_info(found: StoredObject, nodes: Mapping[NodeId, StoreNode]) -> ObjectInfo:
+    """An object as the API shows it. `nodes` are the stores that are online."""
     return ObjectInfo(
         hash=found.object_hash,
         size=found.size_bytes,

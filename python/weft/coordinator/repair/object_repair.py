@@ -196,8 +196,14 @@ class ObjectRepair:
         self._follow()
         return self._replication
 
-    async def receive(self, node_id: NodeId, incarnation: Incarnation, said: StoreReport) -> None:
-        """Take in a node's report about its objects, and submit the changes that follow from it."""
+    async def receive(
+        self, node_id: NodeId, incarnation: Incarnation, said: StoreReport, *, is_of_uploads: bool = False
+    ) -> None:
+        """Take in a node's report about its objects, and submit the changes that follow from it.
+
+        After a report that `is_of_uploads`, planning waits for the next sweep. The other targets of a put report a
+        moment later, and a plan would have them copy what they are receiving.
+        """
         # A node that restarts sends its first heartbeat without a report.
         self._storeless.discard(node_id)
         record = self._records.get(node_id)
@@ -247,7 +253,8 @@ class ObjectRepair:
             self._changed_nodes[node_id] = None
         if is_news:
             self._stale_targets[node_id] = None
-            self.replan_when_due(len(said.findings))
+            if not is_of_uploads:
+                self.replan_when_due(len(said.findings))
 
     def can_verify(self, node_id: NodeId, object_hash: ObjectHash, *, now: bool = False) -> bool:
         """Whether a node has an object store and can verify its copy; with `now`, without first coming back online."""

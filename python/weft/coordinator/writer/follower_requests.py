@@ -20,6 +20,7 @@ FROM_STATE: Final = frozenset(
         "list_receipts",
         "list_regions",
         "list_storage_nodes",
+        "locate_name",
         "place_key",
         "poll_member",
         "show_chain",

@@ -30,8 +30,6 @@ _ANSWERS_MIN: Final = 32
 """A listing that has answered so many questions is worth another one when it is old."""
 _REMEMBERED_S: Final = 60.0
 """How long a change of this machine is remembered: longer than any request takes."""
-_AFTER_ALL: Final = "\U0010ffff"
-"""Sorts after every letter of a name."""
 _FOLDER_MODE: Final = stat.S_IFDIR | 0o755
 _FILE_MODE: Final = stat.S_IFREG | 0o644
 _KINDS: Final = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFSOCK)
@@ -171,18 +169,16 @@ class Names:
             return self._changed.get(path, float("-inf")) >= began_s
 
     def _steps(self, folder: str) -> Iterator[tuple[str, NameInfo | None]]:
-        """The next steps of all names below a folder, with None for a folder. Skips the rest of a large folder."""
+        """The next steps of all names below a folder, with None for a folder."""
         above, after = f"{folder}/" if folder else "", ""
         while True:
-            page = self._cluster.ask(self._cluster.coordinator.names(folder, after=after))
+            page = self._cluster.ask(self._cluster.coordinator.names(folder, after=after, shallow=True))
             for named in page.names:
                 step, slash, _ = named.name[len(above) :].partition("/")
                 yield step, None if slash else named
             if page.next is None:
                 return
-            step, slash, _ = page.next[len(above) :].partition("/")
-            # The server refuses a longer text than a name.
-            after = f"{above}{step}/{_AFTER_ALL}" if slash and len(above + step) < NAME_BYTES_MAX - 2 else page.next
+            after = page.next
 
 
 def attributes_of(found: Found) -> FileAttributes:

@@ -14,7 +14,7 @@ import stat
 import threading
 import time
 from contextlib import nullcontext, suppress
-from io import BufferedReader
+from io import BufferedReader, BytesIO
 from typing import Final
 
 from weft.api.names import NameInfo
@@ -399,18 +399,18 @@ class _StoredContent:
         self._hash = ObjectHash(found.info.hash)
         self._cluster = cluster
         self._pins = pins
-        self._content: BufferedReader | None = None
+        self._content: BufferedReader | BytesIO | None = None
         self._pin: str | None = None
 
     def load(self) -> None:
         """Fetch a small object. Keep a larger one in the cluster, whatever happens to its name."""
         if self._content is not None or not self.size_bytes:
             return
-        if self.size_bytes > CHUNK_BYTES:
-            self._pin = self._pins.pin(self._hash)
+        if self.size_bytes <= CHUNK_BYTES:
+            self._content = BytesIO(self._cluster.get(self._hash))
+            return
+        self._pin = self._pins.pin(self._hash)
         self._content = self._cluster.open(self._hash)
-        if self._pin is None:
-            self._content.peek(1)
 
     def read(self, offset: int, size_bytes: int) -> bytes:
         """The bytes from an offset on, fewer at the end."""
