@@ -23,7 +23,7 @@ class _RefusedResponse(httpx.ReadError):
 
 def headers_of(response: httpx.Response) -> Mapping[str, str]:
     """The headers, by their names in lower case."""
-    return MappingProxyType({name.lower(): value for name, value in response.headers.items()})
+    return MappingProxyType(dict(response.headers.items()))
 
 
 def refuse_compressed(response: httpx.Response) -> None:

@@ -11,6 +11,7 @@ import difflib
 import os
 import re
 from collections.abc import Mapping
+from functools import cache
 from types import NoneType
 from typing import Any, Final, cast
 from urllib.parse import quote, urlencode
@@ -198,11 +199,15 @@ def _take(left: dict[str, Any], name: str, operation: str) -> Any:
         raise BadArgument(f"{operation} needs {name}", operation=operation) from None
 
 
+@cache
+def _wire_names(kind: type) -> Mapping[str, str]:
+    """The names of a struct's fields on the wire. msgspec evaluates all annotations to list them."""
+    return {field.name: field.encode_name for field in msgspec.structs.fields(kind)}
+
+
 def _take_query(route: Route, left: dict[str, Any]) -> dict[str, str | int]:
     """The query: the route's own parameters under their wire names, and the one that every read accepts."""
-    names = (
-        {} if route.query is None else {field.name: field.encode_name for field in msgspec.structs.fields(route.query)}
-    )
+    names = {} if route.query is None else dict(_wire_names(route.query))
     if route.method == "GET":
         names[AT_LEAST] = AT_LEAST
     given = {names[name]: left.pop(name) for name in list(left) if name in names}
@@ -212,7 +217,7 @@ def _take_query(route: Route, left: dict[str, Any]) -> dict[str, str | int]:
 
 
 def _take_body(kind: type, left: dict[str, Any], operation: str) -> Any:
-    names = {field.name: field.encode_name for field in msgspec.structs.fields(kind)}
+    names = _wire_names(kind)
     given = {names[name]: left.pop(name) for name in list(left) if name in names}
     # First, because a misspelt field is missing too.
     _refuse_others(left, list(names), operation)

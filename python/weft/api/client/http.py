@@ -5,10 +5,10 @@ import socket
 import ssl
 import threading
 import weakref
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from functools import cached_property, lru_cache, partial
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, override
 
 from msgspec import structs
 
@@ -18,10 +18,13 @@ from weft.api.client.interfaces import AsyncStreamed, Request, Response, Streame
 from weft.api.client.own_actor import own_actor
 from weft.config import advice_for_second_user, is_loopback, read_authorities
 from weft.model.actor import ACTOR_HEADER
+from weft.model.constants import COORDINATORS_MAX
 from weft.model.errors import BadToken, Disconnected, Failed, Unreachable, WeftError
 from weft.model.keyring import Keyring
 from weft.model.remedy import MTU_REMEDY
 from weft.model.url_redaction import redact
+from weft.model.version import VERSION
+from weft.runtime.http_sockets import SocketTransport
 from weft.runtime.http_transport import UNCOMPRESSED, headers_of, refuse_compressed, send_bounded, transport_failure
 from weft.runtime.https import causes_of, common_authorities
 from weft.runtime.httpx_import import httpx
@@ -36,6 +39,8 @@ if TYPE_CHECKING:
 
 # A waiting heartbeat holds one connection, and so does each thread that sends requests; more than this is a leak.
 _CONNECTIONS_MAX = 32
+
+_HEADERS: Final = {**UNCOMPRESSED, "user-agent": f"weft/{VERSION}"}
 
 _UNTRUSTED_BYTES_MAX: Final = 16 << 20
 
@@ -57,16 +62,39 @@ class _ForeignListenerError(Exception):
 
 
 class _ThreadState(threading.local):
-    """Whether the current thread may hold the lock of a shared pool."""
+    """Whether the current thread may hold a connection of a shared pool."""
 
     is_in_pool = False
+
+
+class _Cookies(httpx.Cookies):
+    """Only a proxy sets cookies, and httpx's search for them takes a tenth of a request's time."""
+
+    @override
+    def extract_cookies(self, response: httpx.Response) -> None:
+        if "set-cookie" in response.headers:
+            super().extract_cookies(response)
+
+
+class _Client(httpx.Client):
+    @cached_property
+    @override
+    def cookies(self) -> httpx.Cookies:  # type: ignore[override]
+        return _Cookies()
+
+
+class _AsyncClient(httpx.AsyncClient):
+    @cached_property
+    @override
+    def cookies(self) -> httpx.Cookies:  # type: ignore[override]
+        return _Cookies()
 
 
 class SyncHttpxHttp:
     """Sends requests over connection pools, from any thread. A forked child gets its own pools.
 
-    A finalizer or a signal handler can run while its thread holds a pool's lock, which is not reentrant. So a nested
-    request has a connection for itself, and so has each stream, which the garbage collector may close anywhere.
+    A finalizer or a signal handler can run while its thread holds a pool's last connection. So a nested request has a
+    connection for itself, and so has each stream, which the garbage collector may close anywhere.
     """
 
     def __init__(
@@ -116,7 +144,7 @@ class SyncHttpxHttp:
         request, security = _secured(self._url, request, self._encryption)
         with (
             _map_errors(self._url, request, quiet_s, security) as attempt,
-            self._new_client(security) as client,
+            self._new_stream_client(security) as client,
             client.stream(**_call(self._url, request, quiet_s, security, self._failover)) as answer,
         ):
             attempt.is_answered = True
@@ -136,7 +164,8 @@ class SyncHttpxHttp:
         request, security = _secured(self._url, request, self._encryption)
         open_client = self._new_client if self._is_closed or self._thread.is_in_pool else self._enter_pool
         with _map_errors(self._url, request, timeout_s, security), open_client(security) as client:
-            response = _response(client.request(**_call(self._url, request, timeout_s, security, self._failover)))
+            call = _call(self._url, request, timeout_s, security, self._failover)
+            response = _response(client.send(_build(call, client.cookies), auth=call["auth"]))
         self._encryption.learn(response.headers, is_verified=security.kind != "plain")
         return response
 
@@ -173,8 +202,12 @@ class SyncHttpxHttp:
         return self._pools
 
     def _new_client(self, security: _Security) -> httpx.Client:
+        vet = _vet if security.listener == "own" else None
+        transport = self._transport or SocketTransport(_context(security, self._encryption), _CONNECTIONS_MAX, vet)
+        return _Client(transport=transport, event_hooks={"response": [refuse_compressed]}, trust_env=False)
+
+    def _new_stream_client(self, security: _Security) -> httpx.Client:
         return httpx.Client(
-            base_url=_split_login(self._url)[0],
             transport=self._transport,
             event_hooks={"request": [_guard] if security.listener == "own" else [], "response": [refuse_compressed]},
             **_settings(security, self._encryption),
@@ -254,7 +287,7 @@ class AsyncHttpxHttp:
             async with self._pool(security).lease(timeout_s) as client:
                 call = _call(self._url, request, timeout_s, security, self._failover)
                 if self._is_trusted:
-                    response = _response(await client.request(**call))
+                    response = _response(await client.send(_build(call, client.cookies), auth=call["auth"]))
                 else:
                     answer = await send_bounded(client, call, timeout_s, _UNTRUSTED_BYTES_MAX)
                     response = Response(status=answer.status, headers=answer.headers, body=answer.body)
@@ -280,9 +313,7 @@ class AsyncHttpxHttp:
                 "response": [_refuse_compressed],
             }
             settings = _settings(security, self._encryption) | {"event_hooks": hooks}
-            connect = partial(
-                httpx.AsyncClient, base_url=_split_login(self._url)[0], transport=self._transport, **settings
-            )
+            connect = partial(_AsyncClient, transport=self._transport, **settings)
             pools[security] = HttpPool(connect, _CONNECTIONS_MAX)
         return pools[security]
 
@@ -295,6 +326,12 @@ class _Attempt:
 
 async def _refuse_compressed(response: httpx.Response) -> None:
     refuse_compressed(response)
+
+
+def _vet(connection: socket.socket) -> None:
+    """Raise `_ForeignListenerError` if a new connection leads to another user."""
+    if _is_foreign(lambda: (connection.getsockname(), connection.getpeername())):
+        raise _ForeignListenerError
 
 
 def _guard(request: httpx.Request) -> None:
@@ -321,8 +358,13 @@ def _has_reached_other_user(event: str, facts: dict[str, Any]) -> bool:
     """Judge an event of httpcore's `trace` extension."""
     if event != "connection.connect_tcp.complete":
         return False
+    return _is_foreign(lambda: map(facts["return_value"].get_extra_info, ("client_addr", "server_addr")))
+
+
+def _is_foreign(addresses: Callable[[], Iterable[Any]]) -> bool:
+    """Whether the connection with these addresses of client and server may lead to another user."""
     with suppress(OSError):  # The connection may have been reset already.
-        client, server = map(facts["return_value"].get_extra_info, ("client_addr", "server_addr"))
+        client, server = addresses()
         return not (client and server and is_own_listener(client[:2], server[:2]))
     return True
 
@@ -380,16 +422,27 @@ def _call(url: str, request: Request, timeout_s: float, security: _Security, fai
     """The arguments that httpx takes."""
     _check_tls(url, request)
     url, login = _split_login(request.at or url)
-    address = (url if request.at else "") + request.target
     return {
         "method": request.method,
-        "url": _as_https(url) + request.target if security.kind == "cluster" else address,
+        "url": (_as_https(url) if security.kind == "cluster" else url.rstrip("/")) + request.target,
         "auth": login,
-        "headers": dict(request.headers) | ({} if request.method == "GET" else {ACTOR_HEADER: own_actor()}),
+        "headers": _HEADERS | dict(request.headers) | ({} if request.method == "GET" else {ACTOR_HEADER: own_actor()}),
         "content": request.body,
         # A running coordinator accepts at once; a longer wait for the connection would only hide that it is gone.
         "timeout": httpx.Timeout(timeout_s, connect=min(timeout_s, 1.0 if failover.has_others else 2.0)),
     }
+
+
+def _build(call: dict[str, Any], cookies: httpx.Cookies) -> httpx.Request:
+    """The request of a `_call`. A client's `build_request` would copy the URL and the headers several times."""
+    return httpx.Request(
+        call["method"],
+        call["url"],
+        headers=call["headers"],
+        content=call["content"],
+        cookies=cookies or None,
+        extensions={"timeout": call["timeout"].as_dict()},
+    )
 
 
 def _split_login(url: str) -> tuple[str, tuple[str, str] | None]:
@@ -413,6 +466,7 @@ def _check_tls(url: str, request: Request) -> None:
         )
 
 
+@lru_cache(COORDINATORS_MAX)
 def _as_https(url: str) -> str:
     """An http:// URL for TLS on the same port."""
     parsed = httpx.URL(url)
@@ -432,16 +486,20 @@ def _secured(url: str, request: Request, encryption: CoordinatorEncryption) -> t
     return request, security._replace(listener="own")
 
 
-def _settings(security: _Security, encryption: CoordinatorEncryption) -> dict[str, Any]:
-    """A pool's settings. Loading the trusted authorities takes 25 ms, so only a pool for https:// does it."""
+def _context(security: _Security, encryption: CoordinatorEncryption) -> ssl.SSLContext:
+    """A pool's TLS. Loading the trusted authorities takes 25 ms, so only a pool for https:// does it."""
     contexts: dict[str, Callable[[], ssl.SSLContext]] = {
         "plain": partial(ssl.SSLContext, ssl.PROTOCOL_TLS_CLIENT),
         "https": _trusted,
         "cluster": partial(encryption.context, security.trusted),
     }
+    return contexts[security.kind]()
+
+
+def _settings(security: _Security, encryption: CoordinatorEncryption) -> dict[str, Any]:
+    """The settings of a client with httpx's own transport."""
     return {
-        "headers": UNCOMPRESSED,
-        "verify": contexts[security.kind](),
+        "verify": _context(security, encryption),
         "limits": httpx.Limits(max_connections=_CONNECTIONS_MAX, max_keepalive_connections=_CONNECTIONS_MAX),
         # A web proxy must not come between machines of a cluster.
         "trust_env": False,
