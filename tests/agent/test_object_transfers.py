@@ -11,7 +11,10 @@ import pytest
 from weft.agent.objects.staging import Staging
 from weft.agent.objects.store import RealDisk, Store
 from weft.agent.objects.transfers import STAGING_WAITING_MAX, Transfers
+from weft.dataplane.object_digests import block_digests
 from weft.dataplane.object_messages import (
+    PUT_BYTES_MAX,
+    READ_BYTES_MAX,
     Chunk,
     Commit,
     Fetch,
@@ -20,6 +23,9 @@ from weft.dataplane.object_messages import (
     Held,
     Keep,
     Offer,
+    Part,
+    Put,
+    Read,
     Refused,
     Stage,
     Staged,
@@ -27,7 +33,7 @@ from weft.dataplane.object_messages import (
 )
 from weft.dataplane.object_store_client import STAGING_IDLE_MS
 from weft.model.constants import TRANSFER_MS_BASE
-from weft.model.object import ObjectHash
+from weft.model.object import BLOCK_BYTES, ObjectHash
 
 CONTENT = b"some bytes on their way"
 HASH = ObjectHash(hashlib.sha256(CONTENT).hexdigest())
@@ -42,7 +48,7 @@ class SlotBytes:
         self.lent: list[tuple[str, int, bool]] = []
 
     def back(self, slot: str, size_bytes: int) -> None:
-        self.content[slot] = bytearray(1 << 16)
+        self.content[slot] = bytearray(1 << 18)
 
     def lend(self, slot: str, *, write: bool, lasts_ms: int) -> bytes:
         self.uses[slot] = self.uses.get(slot, 0) + 1
@@ -91,8 +97,7 @@ class TransferServer:
 
     def send(self, slot: Granted, content: bytes = CONTENT) -> Any:
         self.memory.write(slot.slot, content)
-        digest = hashlib.sha256(content).digest()
-        return self.ask(Chunk(transfer_id=slot.transfer_id, index=0, digest=digest))
+        return self.ask(Chunk(transfer_id=slot.transfer_id, index=0))
 
     def put(self, content: bytes = CONTENT) -> None:
         slot = self.offer(content, errand=99)
@@ -163,11 +168,11 @@ def test_invalid_chunk_index_is_refused(server: TransferServer, index: int) -> N
     assert code_of(server.ask(Stage(transfer_id=slot.transfer_id, index=index))) == "bad_frame"
 
 
-def test_chunk_with_wrong_digest_ends_transfer(server: TransferServer) -> None:
+def test_wrong_chunk_is_not_stored(server: TransferServer) -> None:
     slot = server.offer()
     server.memory.write(slot.slot, CONTENT[::-1])
-    digest = hashlib.sha256(CONTENT).digest()
-    assert code_of(server.ask(Chunk(transfer_id=slot.transfer_id, index=0, digest=digest))) == "OBJECT_CORRUPT"
+    server.ask(Chunk(transfer_id=slot.transfer_id, index=0))
+    assert code_of(server.ask(Commit(transfer_id=slot.transfer_id))) == "OBJECT_CORRUPT"
     assert code_of(server.ask(Commit(transfer_id=slot.transfer_id))) == "unknown_handle"
     assert (server.transfers.count, server.store.hashes()) == (0, [])
 
@@ -206,7 +211,7 @@ def test_transfer_belongs_to_its_sender(server: TransferServer) -> None:
     assert server.transfers.count == 1
 
 
-@pytest.mark.parametrize("request_", [Chunk(transfer_id=1, index=1, digest=b""), Stage(transfer_id=1, index=0)])
+@pytest.mark.parametrize("request_", [Chunk(transfer_id=1, index=1), Stage(transfer_id=1, index=0)])
 def test_out_of_order_request_ends_transfer(server: TransferServer, request_: Any) -> None:
     server.offer()
     assert code_of(server.ask(request_)) == "bad_frame"
@@ -305,3 +310,49 @@ def test_closing_ends_all_transfers(server: TransferServer) -> None:
     server.transfers.close()
     assert server.transfers.count == 0
     assert list((server.store.directory / "incoming").iterdir()) == []
+
+
+BLOCKS = bytes(range(251)) * 800
+BLOCKS_HASH = ObjectHash(hashlib.sha256(BLOCKS).hexdigest())
+
+
+def test_put_and_read_need_no_slot(tmp_path: Path) -> None:
+    server = TransferServer(tmp_path, slots=0)
+    assert code_of(server.ask(Put(object_hash=BLOCKS_HASH, content=BLOCKS[::-1]))) == "OBJECT_CORRUPT"
+    assert server.stored == []
+    assert [server.ask(Put(object_hash=BLOCKS_HASH, content=BLOCKS)) for _ in range(2)] == [Succeeded(), Held()]
+    assert server.stored == [BLOCKS_HASH] * 2
+    rest = BLOCKS[BLOCK_BYTES:]
+    assert server.ask(Read(object_hash=BLOCKS_HASH, offset=BLOCK_BYTES, size_bytes=READ_BYTES_MAX)) == Part(
+        object_bytes=len(BLOCKS), content=rest, digests=block_digests(memoryview(rest))
+    )
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        Read(object_hash=BLOCKS_HASH, offset=1, size_bytes=1),
+        Read(object_hash=BLOCKS_HASH, offset=-BLOCK_BYTES, size_bytes=1),
+        Read(object_hash=BLOCKS_HASH, offset=0, size_bytes=-1),
+        Read(object_hash=BLOCKS_HASH, offset=0, size_bytes=READ_BYTES_MAX + 1),
+        Put(object_hash=HASH, content=bytes(PUT_BYTES_MAX + 1)),
+    ],
+)
+def test_invalid_small_request_is_refused(server: TransferServer, request_: Any) -> None:
+    server.ask(Put(object_hash=BLOCKS_HASH, content=BLOCKS))
+    assert code_of(server.ask(request_)) == "bad_frame"
+    assert server.corrupt == []
+
+
+def test_read_finds_damage_in_its_block(server: TransferServer) -> None:
+    server.ask(Put(object_hash=BLOCKS_HASH, content=BLOCKS))
+    (server.store.directory / "objects" / BLOCKS_HASH[:2] / BLOCKS_HASH).write_bytes(b"x" + BLOCKS[1:])
+    assert code_of(server.ask(Read(object_hash=BLOCKS_HASH, offset=0, size_bytes=1))) == "OBJECT_CORRUPT"
+    assert server.corrupt == [BLOCKS_HASH]
+
+
+def test_staged_chunk_has_one_digest_unless_blocks_are_accepted(server: TransferServer) -> None:
+    server.ask(Put(object_hash=BLOCKS_HASH, content=BLOCKS))
+    slot = server.ask(Fetch(object_hash=BLOCKS_HASH, errand=1))
+    stages = [Stage(transfer_id=slot.transfer_id, index=0, by_blocks=by_blocks) for by_blocks in (False, True)]
+    assert [server.ask(one).digest for one in stages] == [bytes.fromhex(BLOCKS_HASH), block_digests(memoryview(BLOCKS))]

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from weft.agent.objects.store import RealDisk, Store
+from weft.dataplane.object_digests import block_digests
 from weft.model.errors import (
     Misconfigured,
     ObjectCorrupt,
@@ -18,9 +19,10 @@ from weft.model.errors import (
     StoreUnreadable,
     WeftError,
 )
-from weft.model.object import CHUNK_BYTES, ObjectHash
+from weft.model.object import BLOCK_BYTES, CHUNK_BYTES, ObjectHash
 
 SMALL = b"what an object is made of"
+BLOCKS = SMALL * 6_000
 
 
 def hash_of(content: bytes) -> ObjectHash:
@@ -93,7 +95,7 @@ def test_stored_object_is_read_back(store: Store, size_bytes: int) -> None:
     read = b""
     while len(read) < size_bytes:
         chunk = memoryview(bytearray(min(CHUNK_BYTES, size_bytes - len(read))))
-        assert store.read_chunk(object_hash, len(read) // CHUNK_BYTES, chunk) == hashlib.sha256(chunk).digest()
+        assert store.read(object_hash, len(read), chunk) == block_digests(chunk)
         read += chunk
     assert read == content
 
@@ -300,7 +302,7 @@ class UnreadableDisk(RealDisk):
 def test_temporary_read_error_keeps_object(store: Store, error_number: int) -> None:
     object_hash = keep(store, SMALL)
     store._disk = UnreadableDisk(error_number)
-    for read in (lambda: store.check(object_hash), lambda: store.read_chunk(object_hash, 0, memoryview(bytearray(1)))):
+    for read in (lambda: store.check(object_hash), lambda: store.read(object_hash, 0, memoryview(bytearray(1)))):
         with pytest.raises(StoreUnreadable, match="the copy is kept") as refusal:
             read()
         assert (refusal.value.temporary, refusal.value.reason) == (True, errno.errorcode[error_number])
@@ -339,7 +341,7 @@ class FlakyDisk(RealDisk):
 def test_single_bad_read_does_not_mean_corruption(store: Store, error_number: int | None) -> None:
     object_hash = keep(store, SMALL)
     into = memoryview(bytearray(len(SMALL)))
-    for read in (lambda: store.check(object_hash), lambda: store.read_chunk(object_hash, 0, into)):
+    for read in (lambda: store.check(object_hash), lambda: store.read(object_hash, 0, into)):
         store._disk = FlakyDisk(1, error_number)
         read()
     assert bytes(into) == SMALL
@@ -365,7 +367,7 @@ Damage = Callable[[Path], object]
     ids=["flipped", "shorter", "longer", "wrong sums", "no sums"],
 )
 def test_check_finds_damage(store: Store, damage: Damage) -> None:
-    object_hash = keep(store, SMALL)
+    object_hash = keep(store, BLOCKS)
     damage(file_of(store, object_hash))
     with pytest.raises(ObjectCorrupt):
         store.check(object_hash)
@@ -375,16 +377,30 @@ def test_damaged_chunk_is_not_returned(store: Store) -> None:
     object_hash = keep(store, SMALL)
     file_of(store, object_hash).write_bytes(SMALL[::-1])
     with pytest.raises(ObjectCorrupt):
-        store.read_chunk(object_hash, 0, memoryview(bytearray(len(SMALL))))
+        store.read(object_hash, 0, memoryview(bytearray(len(SMALL))))
 
 
 def test_check_finds_wrong_content_with_matching_chunk_hashes(store: Store) -> None:
-    object_hash = keep(store, SMALL)
+    object_hash = keep(store, BLOCKS)
     path = file_of(store, object_hash)
-    path.write_bytes(SMALL[::-1])
-    path.with_name(path.name + ".chunks").write_bytes(hashlib.sha256(SMALL[::-1]).digest())
+    path.write_bytes(BLOCKS[::-1])
+    path.with_name(path.name + ".chunks").write_bytes(hashlib.sha256(BLOCKS[::-1]).digest())
     with pytest.raises(ObjectCorrupt):
         store.check(object_hash)
+
+
+def test_block_is_verified_by_a_single_digest_of_its_chunk(store: Store) -> None:
+    object_hash, block = keep(store, BLOCKS), memoryview(bytearray(BLOCK_BYTES))
+    path = file_of(store, object_hash)
+    path.with_suffix(".chunks").write_bytes(bytes.fromhex(object_hash))
+    damaged = BLOCKS[:BLOCK_BYTES] + b"x" + BLOCKS[BLOCK_BYTES + 1 :]
+    for _ in ("before the block's digest is known", "afterwards"):
+        path.write_bytes(damaged)
+        with pytest.raises(ObjectCorrupt):
+            store.read(object_hash, BLOCK_BYTES, block)
+        path.write_bytes(BLOCKS)
+        assert store.read(object_hash, BLOCK_BYTES, block) == block_digests(block)
+        assert block == BLOCKS[BLOCK_BYTES : 2 * BLOCK_BYTES]
 
 
 def test_missing_file_is_not_found(store: Store) -> None:
@@ -395,7 +411,7 @@ def test_missing_file_is_not_found(store: Store) -> None:
 
 
 def test_reopening_deletes_object_with_wrong_chunk_hashes(store: Store) -> None:
-    object_hash = keep(store, SMALL)
+    object_hash = keep(store, BLOCKS)
     path = file_of(store, object_hash)
     path.with_name(path.name + ".chunks").unlink()
     store.close()
@@ -404,7 +420,7 @@ def test_reopening_deletes_object_with_wrong_chunk_hashes(store: Store) -> None:
 
 
 def test_reopening_deletes_chunk_hashes_without_object(store: Store) -> None:
-    object_hash, other = keep(store, SMALL), keep(store, b"other")
+    object_hash, other = keep(store, BLOCKS), keep(store, BLOCKS + b"other")
     file_of(store, object_hash).unlink()
     store.close()
     assert Store(store.directory, spare_bytes=0).hashes() == [other]

@@ -8,12 +8,15 @@ from typing import Any
 import pytest
 
 from weft.client.objects.object_content import BufferSink, BytesSource
+from weft.dataplane.object_digests import block_digests
 from weft.dataplane.object_messages import (
     Answer,
     Fetch,
     Granted,
     Keep,
     Offer,
+    Part,
+    Refused,
     Stage,
     Staged,
     Succeeded,
@@ -21,7 +24,9 @@ from weft.dataplane.object_messages import (
     encode,
 )
 from weft.dataplane.object_store_client import Holder
-from weft.model.object import ObjectHash
+from weft.model.constants import CONNECT_MS_MAX
+from weft.model.errors import NotSupported, ObjectCorrupt
+from weft.model.object import BLOCK_BYTES, ObjectHash
 
 CONTENT = bytes(2 << 20)
 HASH = ObjectHash(hashlib.sha256(CONTENT).hexdigest())
@@ -58,7 +63,7 @@ class SlowLink:
     [
         lambda holder: holder.put(HASH, len(CONTENT), BytesSource(memoryview(CONTENT)), 1),
         lambda holder: holder.get(HASH, len(CONTENT), BufferSink(memoryview(bytearray(CONTENT))), 1),
-        lambda holder: holder.get_chunk(HASH, len(CONTENT), 0, 1),
+        lambda holder: holder.read(HASH, len(CONTENT), range(len(CONTENT)), 1),
     ],
     ids=["put", "get", "get chunk"],
 )
@@ -69,3 +74,55 @@ def test_client_is_heard_while_chunk_travels(
     monkeypatch.setattr("weft.dataplane.object_store_client.Advert", lambda name: name)
     link: Any = SlowLink()
     transfer(Holder(link, "a"))
+
+
+class FixedAnswer:
+    """A connection to a node that gives one answer to every request."""
+
+    def __init__(self, answer: Answer) -> None:
+        self.answer = answer
+        self.timeouts: list[float] = []
+
+    def ask(self, topic: int, question: bytes, *, timeout: float) -> bytes:
+        self.timeouts.append(timeout)
+        return encode(self.answer)
+
+
+BLOCKS = CONTENT[: 2 * BLOCK_BYTES]
+WRONG_BLOCKS = BLOCKS[:-1] + b"x"
+
+
+def part_of(object_bytes: int, content: bytes, digested: bytes) -> Any:
+    return FixedAnswer(Part(object_bytes=object_bytes, content=content, digests=block_digests(memoryview(digested))))
+
+
+@pytest.mark.parametrize(
+    ("link", "object_bytes"),
+    [
+        (part_of(len(CONTENT), WRONG_BLOCKS, BLOCKS), len(CONTENT)),
+        (part_of(len(CONTENT), BLOCKS[:BLOCK_BYTES], BLOCKS[:BLOCK_BYTES]), len(CONTENT)),
+        (part_of(len(CONTENT), BLOCKS, b""), len(CONTENT)),
+        (part_of(len(CONTENT) + 1, BLOCKS, BLOCKS), len(CONTENT)),
+        (part_of(len(BLOCKS), WRONG_BLOCKS, WRONG_BLOCKS), len(BLOCKS)),
+    ],
+    ids=["changed", "short", "no digests", "other size", "whole object with matching digests"],
+)
+def test_wrong_part_is_not_returned(link: Any, object_bytes: int) -> None:
+    object_hash = ObjectHash(hashlib.sha256(CONTENT[:object_bytes]).hexdigest())
+    with pytest.raises(ObjectCorrupt):
+        Holder(link, "a").read(object_hash, object_bytes, range(len(BLOCKS)), 1)
+
+
+def test_kept_connection_gets_the_deadline_of_a_new_one_until_the_node_responds() -> None:
+    link = part_of(len(CONTENT), BLOCKS, BLOCKS)
+    holder = Holder(link, "a")
+    holder.is_confirmed = False
+    for _ in range(2):
+        assert holder.read(HASH, len(CONTENT), range(len(BLOCKS)), 1) == BLOCKS
+    assert link.timeouts[0] == CONNECT_MS_MAX / 1_000 < link.timeouts[1]
+
+
+def test_node_that_lacks_a_request_is_to_be_upgraded() -> None:
+    link: Any = FixedAnswer(Refused(code="bad_frame", message="invalid object request: Invalid value 'read'"))
+    with pytest.raises(NotSupported, match="upgrade the node"):
+        Holder(link, "a").read(HASH, len(CONTENT), range(BLOCK_BYTES), 1)

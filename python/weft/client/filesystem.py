@@ -212,10 +212,10 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
 
     def cp_file(self, path1: str, path2: str, **_: Any) -> None:
         """Give an object a second name. No byte moves. A folder comes with its files."""
-        if self.isdir(path1):
-            return
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
-        found = self._file_info(source)
+        found = self.info(source)
+        if found["type"] == "directory":
+            return
         self._cluster.ask(self._cluster.coordinator.name_object(target, found["hash"]))
         if (copied := _copied.get()) is not None:
             copied.append((source, target, found["hash"]))

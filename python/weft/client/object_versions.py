@@ -20,7 +20,7 @@ from weft.api.names import NameInfo
 from weft.client.cluster import Cluster
 from weft.client.objects.temporary_files import ScratchFile
 from weft.model.errors import ObjectNotFound, ObjectReplaced, ObjectUnavailable, WeftError
-from weft.model.object import REPLICA_COUNT
+from weft.model.object import REPLICA_COUNT, ObjectHash
 from weft.model.object_name import OWN_FOLDER, FileAttributes
 
 _PUTS_MAX: Final = 5
@@ -42,13 +42,18 @@ class NewVersions:
         self._attributes = attributes
         self._with_replaced = with_replaced
 
-    def store(self, descriptor: int, expected: str | UnsetType | None = UNSET) -> NameInfo:
-        """Store a file. Raises ObjectReplaced unless the name leads to the `expected` hash, or for None to nothing."""
+    def store(
+        self, descriptor: int, expected: str | UnsetType | None = UNSET, *, known_hash: ObjectHash | None = None
+    ) -> NameInfo:
+        """Store a file. Raises ObjectReplaced unless the name leads to the `expected` hash, or for None to nothing.
+
+        `known_hash` is the file's own hash, if the caller has computed it.
+        """
         for _ in range(_PUTS_MAX - 1):
             # Until it has a name, another program may delete an equal object.
             with suppress(ObjectNotFound):
-                return self._put_and_name(descriptor, expected)
-        return self._put_and_name(descriptor, expected)
+                return self._put_and_name(descriptor, expected, known_hash)
+        return self._put_and_name(descriptor, expected, known_hash)
 
     def append(self, descriptor: int, offset: int) -> NameInfo:
         """Add a file's bytes from an offset on to whatever the name leads to. Raises ObjectReplaced if it gives up."""
@@ -87,8 +92,13 @@ class NewVersions:
             return None
         return None if named.size is None else named.hash
 
-    def _put_and_name(self, descriptor: int, expected: str | UnsetType | None) -> NameInfo:
-        stored = self._cluster.objects.put(f"/proc/self/fd/{descriptor}", REPLICA_COUNT)
+    def _put_and_name(
+        self, descriptor: int, expected: str | UnsetType | None, known_hash: ObjectHash | None
+    ) -> NameInfo:
+        if known_hash is None:
+            stored = self._cluster.objects.put(f"/proc/self/fd/{descriptor}", REPLICA_COUNT)
+        else:
+            stored = self._cluster.objects.put_hashed(descriptor, known_hash, REPLICA_COUNT)
         naming = self._cluster.coordinator.name_object(
             self._name,
             stored.object_hash,

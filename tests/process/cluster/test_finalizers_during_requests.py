@@ -1,4 +1,4 @@
-"""The garbage collector runs finalizers anywhere, also while their thread holds the lock of the connection pool."""
+"""The garbage collector runs finalizers anywhere, also while their thread holds a connection, or the lock of a pool."""
 
 import sys
 import threading
@@ -13,11 +13,11 @@ pytestmark = pytest.mark.process
 
 
 def finishes_if_interrupted(call, interruption):
-    """Run `interruption` inside `call`, at a point where httpcore holds that lock."""
+    """Run `interruption` inside `call`, at a point where it holds a connection, or httpcore that lock."""
     steps = []
 
     def interrupt(frame, event, _):
-        if event == "call" and frame.f_code.co_name == "_assign_requests_to_connections" and not steps:
+        if event == "call" and frame.f_code.co_name in ("_exchange", "_assign_requests_to_connections") and not steps:
             interruption()
             steps.append("interrupted")
 

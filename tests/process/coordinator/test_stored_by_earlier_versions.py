@@ -7,6 +7,9 @@ Each archive in tests/data was written by processes of the commit that it is nam
 
 import asyncio
 import json
+import os
+import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
@@ -17,12 +20,14 @@ import weft
 from tests.coordinator.test_catching_up import read_log
 from tests.process.conftest import Pool
 from tests.process.ledger.test_witnesses import blobs_of, emergency_layer, run_with_http, start_witness
-from tests.process.object_cluster import ObjectCluster, start_coordinator
+from tests.process.object_cluster import ObjectCluster, object_cluster, start_coordinator
+from tests.process.releases import package_of
 from weft.cli.demo.crew import Crew
 from weft.config.cluster_variables import OWN_SETTINGS
 from weft.ledger.core.replay import follow
 from weft.ledger.core.state import State, state_digest
 from weft.model.batch import AUTHENTICATED_FORMAT
+from weft.model.object import CHUNK_BYTES
 from weft.runtime.http import HttpxHttp
 
 pytestmark = pytest.mark.process
@@ -101,3 +106,32 @@ def test_program_written_for_02248c6c_runs(pool: Pool, tmp_path: Path) -> None:
     for cache in pool.cluster.caches():
         pool.command("cache", "delete", cache.name)
     assert (status, program.lines) == (0, ["right"])
+
+
+_STORE_OBJECT = """
+import hashlib, pathlib, sys
+from weft.agent.objects.store import CHUNK_BYTES, Store
+content = memoryview(sys.stdin.buffer.read())
+with Store(pathlib.Path(sys.argv[1])).begin(hashlib.sha256(content).hexdigest(), len(content)) as draft:
+    for start in range(0, len(content), CHUNK_BYTES):
+        draft.append(content[start : start + CHUNK_BYTES])
+    draft.commit()
+"""
+
+
+def test_large_object_of_0_5_is_read_whole_and_in_parts(tmp_path: Path) -> None:
+    content = os.urandom(CHUNK_BYTES + 200_000)
+    environment = {**os.environ, "PYTHONPATH": str(package_of("02a88b3b", tmp_path))}
+    with object_cluster() as pool:
+        program = [sys.executable, "-c", _STORE_OBJECT, str(pool.store_of("ada"))]
+        subprocess.run(program, input=content, env=environment, check=True, timeout=60)
+        pool.start("ada")
+        object_hash = pool.cluster.put(content)
+        assert pool.file_of("ada", object_hash).with_suffix(".chunks").stat().st_size == 64, "it was stored again"
+        assert pool.cluster.get(object_hash) == content
+        with pool.cluster.open(object_hash) as file:
+            for offset in (CHUNK_BYTES + 199_000, 100_000, CHUNK_BYTES - 10):
+                file.seek(offset)
+                assert file.read(4_096) == content[offset : offset + 4_096]
+        with pool.cluster.open(object_hash) as file:
+            assert file.read() == content

@@ -1,6 +1,5 @@
 """Objects on real nodes: put, fetched, removed, and copied again after nodes or disks fail."""
 
-import hashlib
 import io
 import mmap
 import os
@@ -22,6 +21,7 @@ import pytest
 import weft
 from harness.waiting import wait_until
 from tests.process.object_cluster import DEADLINE_S, OFFLINE_MS, ObjectCluster, object_cluster, sha256_of
+from weft.dataplane.object_digests import block_digests
 from weft.model.errors import BadArgument, ObjectNotFound, ObjectNotStored, ObjectUnavailable, StoreFull
 from weft.model.object import CHUNK_BYTES
 
@@ -207,7 +207,7 @@ def test_get_skips_replica_with_wrong_content(two_nodes: ObjectCluster) -> None:
     wrong[CHUNK_BYTES + 5] ^= 1
     two_nodes.file_of("a", object_hash).write_bytes(wrong)
     sums = two_nodes.file_of("a", object_hash).with_name(object_hash + ".chunks")
-    sums.write_bytes(hashlib.sha256(wrong[:CHUNK_BYTES]).digest() + hashlib.sha256(wrong[CHUNK_BYTES:]).digest())
+    sums.write_bytes(block_digests(memoryview(wrong)))
 
     # Holders are asked in random order; in twelve reads the corrupt one is almost certainly asked first once.
     for _ in range(12):

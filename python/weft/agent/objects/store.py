@@ -7,7 +7,8 @@
 
 A file gets its name only when it is complete: it is written under another name, hashed meanwhile, synced, and renamed
 if the hash is right. The digests are synced and renamed first, so every object has them. They allow parts to be
-verified. If a file does not match its name or its digests, it is corrupt.
+verified. An object of one block needs none, because its name is its digest. If a file does not match its name or its
+digests, it is corrupt.
 
 What if the disk is full or cannot be written? The put fails with an error that says so, and the received part is
 removed; stored objects are not affected. For some minutes the store then reports only the space that is certain, or
@@ -323,7 +324,8 @@ class Store(Closeable):
                 continue
             size_bytes = path.stat().st_size
             chunks = path.with_name(path.name + _CHUNKS)
-            if _length(chunks) not in (block_count(size_bytes) * DIGEST_BYTES, chunk_count(size_bytes) * DIGEST_BYTES):
+            lengths = block_count(size_bytes) * DIGEST_BYTES, chunk_count(size_bytes) * DIGEST_BYTES
+            if size_bytes > BLOCK_BYTES and _length(chunks) not in lengths:
                 # This store never leaves such a file. Without correct digests it cannot be served.
                 self._disk.remove(path)
                 self._disk.remove(chunks)
@@ -345,6 +347,10 @@ class Store(Closeable):
         object_bytes = self._size(object_hash)
         if not 0 <= offset <= object_bytes - size_bytes:
             raise ObjectNotFound(f"{object_hash} has no {size_bytes} bytes at offset {offset}", hash=object_hash)
+        if not size_bytes:
+            return b""
+        if object_bytes <= BLOCK_BYTES:
+            return bytes.fromhex(object_hash)
         path = self._path(object_hash).with_suffix(_CHUNKS)
         index, offset_in_chunk = divmod(offset, CHUNK_BYTES)
         try:
@@ -376,15 +382,17 @@ class Store(Closeable):
         beside = draft.path.with_name(draft.path.name + _CHUNKS)
         try:
             path.parent.mkdir(mode=0o700, exist_ok=True)
-            descriptor = self._disk.create(beside)
-            try:
-                self._disk.write(descriptor, memoryview(digests))
-                self._disk.sync(descriptor)
-            finally:
-                os.close(descriptor)
+            if has_digests := draft.size_bytes > BLOCK_BYTES:
+                descriptor = self._disk.create(beside)
+                try:
+                    self._disk.write(descriptor, memoryview(digests))
+                    self._disk.sync(descriptor)
+                finally:
+                    os.close(descriptor)
             with self._lock:
                 # The same object may have been received twice at once. Then the second file replaces an equal one.
-                self._disk.rename(beside, chunks)
+                if has_digests:
+                    self._disk.rename(beside, chunks)
                 self._disk.rename(draft.path, path)
                 self._disk.sync_folder(path.parent)
                 if draft.object_hash not in self._sizes:
@@ -494,7 +502,8 @@ class IncomingObject:
         except OSError as error:
             raise self._store._write_failed("write", error, self._received_bytes) from error  # noqa: SLF001 — as above.
         self._whole.update(chunk)
-        self._digests += block_digests(chunk)
+        if self.size_bytes > BLOCK_BYTES:
+            self._digests += block_digests(chunk)
         self._received_bytes += len(chunk)
         self._store._note_written(len(chunk))  # noqa: SLF001 — as above.
 

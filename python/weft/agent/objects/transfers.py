@@ -12,6 +12,7 @@ import hashlib
 import threading
 from collections import deque
 from collections.abc import Callable
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from weft.agent.objects.staging import Slot, Staging
@@ -65,6 +66,14 @@ class _Transfer:
         self.next_index = 0
         self.heard_at_ms = 0
         self.lock = threading.Lock()
+
+    def chunk(self, index: int) -> memoryview:
+        """Memory for a chunk. All chunks share it, because new pages cost as much as copying into them."""
+        return self._buffer[: chunk_size(self.size_bytes, index)]
+
+    @cached_property
+    def _buffer(self) -> memoryview:
+        return memoryview(bytearray(min(self.size_bytes, CHUNK_BYTES)))
 
 
 class Waiting[ReplyTo](NamedTuple):
@@ -261,7 +270,7 @@ class Transfers[ReplyTo]:
         index = request.index
         if not 0 <= index < chunk_count(transfer.size_bytes):
             raise BadFrame(f"an object of {transfer.size_bytes} bytes has no chunk {index}")
-        chunk = memoryview(bytearray(chunk_size(transfer.size_bytes, index)))
+        chunk = transfer.chunk(index)
         digest = self._read(transfer.object_hash, index * CHUNK_BYTES, chunk)
         if not request.by_blocks and len(digest) > DIGEST_BYTES:
             digest = hashlib.sha256(chunk).digest()
@@ -271,7 +280,7 @@ class Transfers[ReplyTo]:
     def _receive_chunk(self, transfer: _Transfer, draft: IncomingObject, request: Chunk) -> None:
         if request.index != transfer.next_index or request.index >= chunk_count(transfer.size_bytes):
             raise BadFrame(f"expected chunk {transfer.next_index}, not {request.index}")
-        chunk = memoryview(bytearray(min(CHUNK_BYTES, chunk_size(transfer.size_bytes, request.index))))
+        chunk = transfer.chunk(request.index)
         transfer.slot.unload(chunk)
         draft.append(chunk)
         transfer.next_index += 1

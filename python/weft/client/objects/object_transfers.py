@@ -107,6 +107,10 @@ class Objects:
             self._session.ask(self._session.coordinator.name_object(name, stored.object_hash))
         return stored
 
+    def put_hashed(self, descriptor: int, object_hash: ObjectHash, replicas: int) -> Stored:
+        """Store a regular file whose hash the caller has computed. Raises like `put`."""
+        return self._put(object_hash, os.fstat(descriptor).st_size, FileSource(descriptor), replicas, None)
+
     def _put_content(self, content: Any, replicas: int, progress: Progress | None) -> Stored:
         if replicas < 1:
             raise BadArgument(f"an object needs at least one copy, not {replicas}")

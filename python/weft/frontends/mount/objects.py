@@ -14,6 +14,7 @@ import stat
 import threading
 import time
 from contextlib import nullcontext, suppress
+from functools import partial
 from io import BufferedReader, BytesIO
 from typing import Final
 
@@ -365,14 +366,15 @@ class _ObjectFile(SharedFile):
     def store(self, versions: NewVersions) -> None:
         """Store the content as its `edit` allows. Raises ObjectReplaced."""
         expected = None if self.stored is None or self.stored.info is None else self.stored.info.hash
+        store = partial(versions.store, self.descriptor, known_hash=self.known_hash)
         if self.edit is Edit.REWRITTEN:
-            self.note_stored(Found(versions.store(self.descriptor)))
+            self.note_stored(Found(store()))
             self.is_behind = False
         elif self.edit is Edit.MODIFIED:
-            self.note_stored(Found(versions.store(self.descriptor, expected)))
+            self.note_stored(Found(store(expected)))
         elif not self.is_behind:
             try:
-                self.note_stored(Found(versions.store(self.descriptor, expected)))
+                self.note_stored(Found(store(expected)))
             except ObjectReplaced:
                 self.is_behind = True
         if self.edit is Edit.APPENDED and self.is_behind:

@@ -20,6 +20,8 @@ import msgspec
 
 from weft.client.objects.temporary_files import ScratchFile, full_disk_explained
 from weft.frontends.mount.errors_and_attributes import Changes, Entry, entry_of, errors_as_numbers, identity_of
+from weft.frontends.mount.running_hash import RunningHash
+from weft.model.object import ObjectHash
 from weft.model.object_name import FileAttributes
 
 _PART_BYTES = 1 << 20
@@ -76,6 +78,7 @@ class SharedFile:
         self._content = content
         """What was stored when it was opened."""
         self._scratch: ScratchFile | None = None
+        self._hash = RunningHash()
         self._is_closed = False
 
     @property
@@ -102,6 +105,12 @@ class SharedFile:
         """The temporary file with the content."""
         return self._written(self.size_bytes).fileno()
 
+    @property
+    def known_hash(self) -> ObjectHash | None:
+        """The hash of the content, if that was written in order."""
+        with self.lock:
+            return self._hash.result(self.size_bytes)
+
     def load(self) -> None:
         """Make sure that the content stays readable until the file is closed."""
         with self.lock:
@@ -120,12 +129,15 @@ class SharedFile:
     def write(self, offset: int, data: bytes, edit: Edit) -> None:
         """Write all of the data."""
         with self.lock:
+            self._hash.invalidate(offset)
             _write(self._written(self.size_bytes).fileno(), offset, data)
+            self._hash.add(offset, data)
             self._note_change(edit)
 
     def set_size(self, size_bytes: int, edit: Edit) -> None:
         """Make the file longer or shorter."""
         with self.lock:
+            self._hash.invalidate(size_bytes)
             os.ftruncate(self._written(min(size_bytes, self.size_bytes)).fileno(), size_bytes)
             self._note_change(edit)
 

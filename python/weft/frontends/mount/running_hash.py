@@ -1,0 +1,53 @@
+"""Hashes a file in another thread while a program writes it from start to end, so that `close` need not."""
+
+import hashlib
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Final
+
+from weft.model.constants import MIB
+from weft.model.object import ObjectHash
+
+_BATCH_BYTES: Final = MIB
+"""Enough to be worth a change of threads. A file keeps at most two batches in memory."""
+_threads: Final = ThreadPoolExecutor(4, thread_name_prefix="weft hash")
+
+
+class RunningHash:
+    """The SHA-256 of a file's start, as far as it was written in order. Not thread-safe: callers need a lock."""
+
+    def __init__(self) -> None:
+        self._restart()
+
+    def invalidate(self, offset: int) -> None:
+        """Note that bytes from this offset on are about to change."""
+        if offset < self._size_bytes:
+            self._restart()
+
+    def add(self, offset: int, data: bytes) -> None:
+        """Note a completed write."""
+        if offset != self._size_bytes:
+            return
+        self._size_bytes += len(data)
+        self._batch += data
+        if len(self._batch) >= _BATCH_BYTES:
+            self._await_batch()
+            self._hashing, self._batch = _threads.submit(self._hash.update, self._batch), bytearray()
+
+    def result(self, file_bytes: int) -> ObjectHash | None:
+        """The hash of the file, which has this size; None unless all of it was written in order."""
+        if file_bytes != self._size_bytes:
+            return None
+        self._await_batch()
+        self._hash.update(self._batch)
+        self._batch.clear()
+        return ObjectHash(self._hash.hexdigest())
+
+    def _await_batch(self) -> None:
+        if self._hashing is not None:
+            self._hashing.result()
+
+    def _restart(self) -> None:
+        self._hash = hashlib.sha256()
+        self._size_bytes = 0
+        self._batch = bytearray()
+        self._hashing: Future[None] | None = None

@@ -1,0 +1,120 @@
+"""The synchronous transport reads every form of response, and reuses only connections that can carry a request."""
+
+import socket
+import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+
+import pytest
+
+from weft.api.client.encryption import PROBE
+from weft.api.client.http import SyncHttpxHttp
+from weft.model.errors import Disconnected, TimedOut
+from weft.runtime.http_sockets import SocketTransport
+from weft.runtime.httpx_import import httpx
+
+OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
+DEADLINE_S = 30
+
+
+@dataclass
+class Server:
+    url: str
+    requests: list[list[bytes]] = field(default_factory=list)
+    """Those of each connection."""
+    closed: threading.Event = field(default_factory=threading.Event)
+
+
+@contextmanager
+def serving(response: bytes, *, closes: bool = False) -> Iterator[Server]:
+    """A server that sends these bytes after each request, and then `closes` the connection or not."""
+
+    def serve() -> None:
+        with suppress(OSError):
+            while True:
+                with listener.accept()[0] as connection:
+                    server.requests.append([])
+                    while request := connection.recv(1 << 16):
+                        server.requests[-1].append(request)
+                        connection.sendall(response)
+                        if closes:
+                            break
+                server.closed.set()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        server = Server(f"http://127.0.0.1:{listener.getsockname()[1]}")
+        thread = threading.Thread(target=serve, daemon=True)
+        thread.start()
+        try:
+            yield server
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+            thread.join(DEADLINE_S)
+
+
+@pytest.mark.parametrize(
+    ("response", "closes", "connections"),
+    [
+        (OK, False, 1),
+        (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n", False, 1),
+        (b"HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n" + OK, False, 1),
+        (b"HTTP/1.0 200 OK\r\n\r\nok", True, 2),
+        (OK.replace(b"OK\r\n", b"OK\r\nconnection: close\r\n"), False, 2),
+        (OK + OK.replace(b"ok", b"no"), False, 2),
+        (OK, True, 2),
+    ],
+    ids=["length", "chunked", "interim", "until closed", "announced close", "two responses", "closed while idle"],
+)
+def test_connection_is_reused_if_possible(response: bytes, closes: bool, connections: int) -> None:
+    with serving(response, closes=closes) as server, closing(SyncHttpxHttp(server.url)) as http:
+        for _ in range(2):
+            answer = http.send(PROBE, DEADLINE_S)
+            assert (answer.status, answer.body, answer.headers.get("link")) == (200, b"ok", None)
+            assert not closes or server.closed.wait(DEADLINE_S)
+        assert len(server.requests) == connections
+
+
+@pytest.mark.parametrize(
+    ("response", "closes"),
+    [
+        (b"", True),
+        (OK[:-1], True),
+        (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n", True),
+        (b"SSH-2.0-OpenSSH\r\n", False),
+        (b"HTTP/1.1 200 OK\r\nlong: " + b"x" * (1 << 20), False),
+    ],
+    ids=["nothing", "short", "no last chunk", "not HTTP", "endless header"],
+)
+def test_incomplete_response_is_an_error(response: bytes, closes: bool) -> None:
+    with (
+        serving(response, closes=closes) as server,
+        closing(SyncHttpxHttp(server.url)) as http,
+        pytest.raises(Disconnected),
+    ):
+        http.send(PROBE, DEADLINE_S)
+
+
+def test_connection_is_closed_after_a_timeout() -> None:
+    with serving(b"") as server, closing(SyncHttpxHttp(server.url)) as http:
+        with pytest.raises(TimedOut):
+            http.send(PROBE, 0.05)
+        assert server.closed.wait(DEADLINE_S)
+
+
+def test_cookie_of_a_proxy_is_returned() -> None:
+    response = OK.replace(b"OK\r\n", b"OK\r\nset-cookie: backend=2\r\n")
+    with serving(response) as server, closing(SyncHttpxHttp(server.url)) as http:
+        for _ in range(2):
+            http.send(PROBE, DEADLINE_S)
+        assert [b"backend=2" in request for request in server.requests[0]] == [False, True]
+
+
+def test_header_with_line_break_is_not_sent() -> None:
+    transport = SocketTransport(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), 1)
+    with serving(OK) as server, httpx.Client(transport=transport) as client:
+        with pytest.raises(httpx.LocalProtocolError):
+            client.get(server.url, headers={"a": "1\r\nb: 2"})
+        assert client.get(server.url).content == b"ok"
+        assert len(server.requests[0]) == 1
