@@ -235,7 +235,7 @@ def test_disk_error_leaves_no_partial_object(tmp_path: Path, error_number: int, 
         store._disk = disk
         refused: WeftError | None = None
         try:
-            keep(store, SMALL)
+            keep(store, BLOCKS)
         except expected as error:
             refused = error
         assert (refused is None) is (disk.countdown > 0), "an error was hidden, or one was raised without a failed step"
@@ -250,7 +250,7 @@ def test_disk_error_leaves_no_partial_object(tmp_path: Path, error_number: int, 
         for one in again.hashes():
             again.check(one)
         # The disk works again.
-        object_hash = keep(again, SMALL)
+        object_hash = keep(again, BLOCKS)
         again.check(object_hash)
         again.close()
     # Create, write and sync, for the object and for its chunk hashes; two renames and the folder. Each of the nine

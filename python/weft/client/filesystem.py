@@ -107,7 +107,7 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **options: Any) -> bytes:
         """The bytes of a file, or of a part of it."""
-        if start is None and end is None:
+        if start is None and end is None and not options:
             return self._cluster.objects.read(self._locate(self._strip_protocol(path)))
         return bytes(super().cat_file(path, start, end, **options))
 

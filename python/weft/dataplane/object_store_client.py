@@ -64,6 +64,8 @@ _SMALL_BYTES: Final = 1 << 20
 """Any disk and any link handles this quickly, so smaller objects need no keep-alive thread."""
 # Releasing a slot is optional: without it, the node takes the slot back after a timeout.
 _FINISH_S: Final = 1.0
+_QUICK_BYTES: Final = 128 << 10
+"""A link of 1 Mbit/s carries this within the deadline of a new connection."""
 _NO_TRANSFER: Final = 0
 """Nodes number their transfers from 1."""
 
@@ -110,6 +112,7 @@ class Holder(Closeable):
 
         Raises the node's refusals (StoreFull, StoreFailed, Busy) and connection errors.
         """
+        self._confirm(size_bytes)
         if size_bytes <= PUT_BYTES_MAX:
             content = bytearray(size_bytes)
             source.read_chunk(0, memoryview(content))
@@ -118,7 +121,6 @@ class Holder(Closeable):
                 return False
             _expect(answer, Succeeded)
             return True
-        self._confirm()
         answer = self._ask(
             Offer(object_hash=object_hash, size_bytes=size_bytes, errand=errand), transfer_ms_max(size_bytes)
         )
@@ -150,6 +152,7 @@ class Holder(Closeable):
         Raises ObjectNotFound when the node has no copy, and ObjectCorrupt when its copy is wrong; the sink then has
         wrong bytes. `stopped` is checked between chunks and cancels the transfer.
         """
+        self._confirm(size_bytes)
         slot = self._open(object_hash, size_bytes, errand)
         with self._transfer(slot), self._keep_alive(slot) as while_busy:
             whole = hashlib.sha256()
@@ -170,6 +173,7 @@ class Holder(Closeable):
 
         Raises like `get`.
         """
+        self._confirm(len(part))
         content: bytes | bytearray
         if len(part) > READ_BYTES_MAX:
             slot = self._open(object_hash, object_bytes, errand)
@@ -191,14 +195,13 @@ class Holder(Closeable):
         """Close the connection."""
         self._peer.close()
 
-    def _confirm(self) -> None:
-        """Get a response that needs no slot, because the wait for a slot may be long."""
-        if not self.is_confirmed:
+    def _confirm(self, size_bytes: int) -> None:
+        """Get a quick response before a transfer that may take long on a slow link, or wait for a slot."""
+        if not self.is_confirmed and size_bytes > _QUICK_BYTES:
             self._ask_done(Finish(transfer_id=_NO_TRANSFER))
 
     def _open(self, object_hash: ObjectHash, size_bytes: int, errand: int) -> Granted:
         """Ask the node for a slot from which the object is read."""
-        self._confirm()
         slot = _expect(self._ask(Fetch(object_hash=object_hash, errand=errand)), Granted)
         if slot.size_bytes != size_bytes:
             with self._transfer(slot):

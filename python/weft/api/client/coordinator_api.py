@@ -407,10 +407,10 @@ class CoordinatorApi:
         """Register an object, and get its targets. An existing registration can only get more replicas."""
         return self._ask("begin_upload", Upload, None, body=UploadBody(hash=object_hash, size=size_bytes, rf=replicas))
 
-    def await_holders(self, object_hash: str, nodes: Sequence[str], wait_ms: int) -> Flow[ObjectInfo]:
-        """An object, once these nodes have reported their copies or the time is over. Raises ObjectNotFound."""
-        query = {"nodes": ",".join(nodes), "wait_ms": wait_ms}
-        return self._ask("show_object_holders", ObjectInfo, None, object_hash, query=query, wait_ms=wait_ms)
+    def await_holders(self, object_hash: str, nodes: Sequence[str]) -> Flow[ObjectInfo]:
+        """An object, once these nodes have reported their copies, or after a few seconds. Raises ObjectNotFound."""
+        query = {"nodes": ",".join(nodes), "wait_ms": _WAIT_MS}
+        return self._ask("show_object_holders", ObjectInfo, None, object_hash, query=query, wait_ms=_WAIT_MS)
 
     def object(self, object_hash: str, timeout_s: float | None = None) -> Flow[ObjectInfo]:
         """An object and its holders. Raises ObjectNotFound."""

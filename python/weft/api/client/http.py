@@ -79,14 +79,14 @@ class _Cookies(httpx.Cookies):
 class _Client(httpx.Client):
     @cached_property
     @override
-    def cookies(self) -> httpx.Cookies:  # type: ignore[override]
+    def cookies(self) -> httpx.Cookies:
         return _Cookies()
 
 
 class _AsyncClient(httpx.AsyncClient):
     @cached_property
     @override
-    def cookies(self) -> httpx.Cookies:  # type: ignore[override]
+    def cookies(self) -> httpx.Cookies:
         return _Cookies()
 
 

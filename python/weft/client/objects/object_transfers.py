@@ -70,6 +70,8 @@ _TARGETS_AT_ONCE: Final = 8
 _REPORTED_MS: Final = 10_000
 """How long a put waits for the coordinator to learn what the nodes hold, before and after the transfer."""
 _RECHECK_S: Final = 0.5
+_AWAITED_NODES_MAX: Final = 48
+"""So many of the longest node ids fit into a URL."""
 
 
 class Stored(Struct, frozen=True, kw_only=True):
@@ -161,8 +163,7 @@ class Objects:
                 nodes=stored,
                 reasons=reasons,
             )
-        if not {*stored} <= {*registered.replicas}:
-            self._session.ask(coordinator.await_holders(object_hash, stored, _REPORTED_MS))
+        self._session.ask(_await_holders(self._session, registered, stored))
         return Stored(
             object_hash=object_hash,
             size_bytes=size_bytes,
@@ -388,3 +389,17 @@ def _await_targets(
             return answer
         yield Pause(_RECHECK_S)
         answer = yield from session.coordinator.object_targets(object_hash, without)
+
+
+def _await_holders(session: Session, found: ObjectInfo, nodes: list[str]) -> Flow[None]:
+    """Wait until the coordinator has a report from all these nodes, or the time is over."""
+    deadline_s = (yield from now()) + _REPORTED_MS / 1_000
+    awaited: list[str] = []
+    while missing := sorted({*nodes} - {*found.replicas, *found.offline}):
+        if (yield from now()) > deadline_s:
+            return
+        if missing[0] in awaited:
+            # A coordinator that is stopping does not wait.
+            yield Pause(_RECHECK_S)
+        awaited = missing[:_AWAITED_NODES_MAX]
+        found = yield from session.coordinator.await_holders(found.hash, awaited)

@@ -15,6 +15,9 @@ _threads: Final = ThreadPoolExecutor(4, thread_name_prefix="weft hash")
 class RunningHash:
     """The SHA-256 of a file's start, as far as it was written in order. Not thread-safe: callers need a lock."""
 
+    _batch: bytearray
+    _hashing: Future[None] | None
+
     def __init__(self) -> None:
         self._restart()
 
@@ -50,4 +53,4 @@ class RunningHash:
         self._hash = hashlib.sha256()
         self._size_bytes = 0
         self._batch = bytearray()
-        self._hashing: Future[None] | None = None
+        self._hashing = None
