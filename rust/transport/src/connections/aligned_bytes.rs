@@ -2,10 +2,19 @@
 //!
 //! A large `Vec` begins 16 bytes into a page, and the kernel's socket buffers begin at a page. On AMD's Zen 3, the
 //! `rep movsb` between them is up to 30 times slower when the two offsets differ by 1 to 31 bytes.
+//!
+//! A job has dozens of connections, and uses few at a time. So they share their large buffers, which then also stay in the cache.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::Mutex;
 
 const LINE_BYTES: usize = 64;
+/// A connection keeps a buffer up to this size.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+const SPARES_MAX: usize = 8;
+
+/// Nothing waits for this lock, so a signal handler or a forked child may find it held.
+static SPARES: Mutex<Vec<AlignedBytes>> = Mutex::new(Vec::new());
 
 /// Bytes whose first one is aligned to a cache line.
 #[derive(Default)]
@@ -19,6 +28,26 @@ impl AlignedBytes {
         let mut bytes = Self::default();
         bytes.grow_to(len);
         bytes
+    }
+
+    /// Lets other connections use a large buffer whose content is no longer needed. This one may be empty afterwards.
+    pub fn release(&mut self) {
+        if self.len() > KEPT_BYTES_MAX
+            && let Ok(mut spares) = SPARES.try_lock()
+            && spares.len() < SPARES_MAX
+        {
+            spares.push(std::mem::take(self));
+        }
+    }
+
+    /// As [`grow_to`](Self::grow_to), but an empty buffer may become a larger one, with any content.
+    pub fn acquire(&mut self, len: usize) {
+        if self.is_empty()
+            && let Some(spare) = SPARES.try_lock().ok().and_then(|mut spares| spares.pop())
+        {
+            *self = spare;
+        }
+        self.grow_to(len);
     }
 
     /// Appends zeros until there are `len` bytes.

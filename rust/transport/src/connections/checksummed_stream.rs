@@ -84,6 +84,7 @@ impl ChecksummedStream {
         while !space.is_full() && self.has_content()? {
             self.start += space.put(&self.input[self.start..self.verified]);
         }
+        self.release_input();
         space.check().map(|()| space.filled)
     }
 
@@ -103,6 +104,14 @@ impl ChecksummedStream {
     pub fn consume(&mut self, bytes: usize) {
         assert!(self.start + bytes <= self.verified, "only verified bytes are consumed");
         self.start += bytes;
+        self.release_input();
+    }
+
+    fn release_input(&mut self) {
+        if self.start == self.end {
+            (self.start, self.verified, self.end) = (0, 0, 0);
+            self.input.release();
+        }
     }
 
     /// Accepts bytes from the start of `spans`; returns how many. They need not have been sent yet.
@@ -158,6 +167,7 @@ impl ChecksummedStream {
 
     /// Receives once more, after less than a record. Returns how many bytes came.
     fn pull(&mut self, wait: Wait) -> io::Result<usize> {
+        self.input.acquire(INPUT_BYTES_MIN);
         if self.end == self.input.len() {
             self.input.grow_to((2 * self.input.len()).min(INPUT_BYTES_MAX));
         }
@@ -165,7 +175,8 @@ impl ChecksummedStream {
             self.input.copy_within(self.start..self.end, 0);
             (self.start, self.verified, self.end) = (0, 0, self.end - self.start);
         }
-        let got = socket::receive(&self.socket, &[Span::of(&mut self.input[self.end..])], wait)?;
+        let got = socket::receive(&self.socket, &[Span::of(&mut self.input[self.end..])], wait);
+        let got = got.inspect_err(|_| self.release_input())?;
         self.end += got;
         self.is_socket_empty = self.end < self.input.len();
         Ok(got)

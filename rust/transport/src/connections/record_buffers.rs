@@ -30,6 +30,7 @@ impl Output {
         self.start += count;
         if self.is_empty() {
             (self.start, self.end) = (0, 0);
+            self.bytes.release();
         }
     }
 
@@ -48,7 +49,7 @@ impl Output {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
         }
-        self.bytes.grow_to(self.end + length);
+        self.bytes.acquire(self.end + length);
         &mut self.bytes[self.end..][..length]
     }
 

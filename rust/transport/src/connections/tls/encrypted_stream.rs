@@ -216,6 +216,7 @@ impl TlsStream {
             self.decrypt(&mut space)?;
             space.check()?;
         }
+        self.release_input();
         match space.filled {
             0 if self.over => Ok(0),
             0 => Err(io::ErrorKind::WouldBlock.into()),
@@ -242,6 +243,14 @@ impl TlsStream {
     pub fn consume(&mut self, bytes: usize) {
         assert!(bytes <= self.surplus.len(), "only authenticated bytes are consumed");
         self.surplus.start += bytes;
+        self.release_input();
+    }
+
+    fn release_input(&mut self) {
+        if self.start == self.end && self.surplus.is_empty() {
+            (self.start, self.end, self.surplus) = (0, 0, 0..0);
+            self.input.release();
+        }
     }
 
     /// Accepts bytes from the start of `spans`; returns how many. They need not have been sent yet.
@@ -375,7 +384,9 @@ impl TlsStream {
             self.input.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
         }
-        let got = socket::receive(&self.socket, &[Span::of(&mut self.input[self.end..])], wait)?;
+        self.input.acquire(INPUT_BYTES_MIN);
+        let got = socket::receive(&self.socket, &[Span::of(&mut self.input[self.end..])], wait);
+        let got = got.inspect_err(|_| self.release_input())?;
         self.end += got;
         (self.over, self.is_socket_empty) = (got == 0, self.end < self.input.len());
         if self.end == self.input.len() && self.input.len() < INPUT_BYTES_MAX {
