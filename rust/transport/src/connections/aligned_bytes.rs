@@ -40,11 +40,12 @@ impl AlignedBytes {
         }
     }
 
-    /// As [`grow_to`](Self::grow_to), but an empty buffer may become a larger one, with any content.
+    /// As [`grow_to`](Self::grow_to), but it may become longer, and what is appended has any content.
     pub fn acquire(&mut self, len: usize) {
-        if self.is_empty()
-            && let Some(spare) = SPARES.try_lock().ok().and_then(|mut spares| spares.pop())
+        if (self.is_empty() || self.len() <= KEPT_BYTES_MAX && len > KEPT_BYTES_MAX)
+            && let Some(mut spare) = SPARES.try_lock().ok().and_then(|mut spares| spares.pop())
         {
+            spare[..self.len()].copy_from_slice(self);
             *self = spare;
         }
         self.grow_to(len);
@@ -86,6 +87,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn connections_that_take_turns_keep_their_content_and_few_buffers() {
+        let mut connections: Vec<_> = (0..100).map(|_| AlignedBytes::zeroed(100)).collect();
+        for (number, bytes) in (0..).zip(&mut connections) {
+            bytes.fill(number);
+            bytes.acquire(4 * KEPT_BYTES_MAX);
+            assert!(bytes.len() >= 4 * KEPT_BYTES_MAX && bytes[..100] == [number; 100]);
+            bytes.release();
+        }
+        // Other tests share the spares.
+        assert!(connections.iter().filter(|bytes| !bytes.is_empty()).count() < 50);
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]

@@ -169,7 +169,7 @@ impl ChecksummedStream {
     fn pull(&mut self, wait: Wait) -> io::Result<usize> {
         self.input.acquire(INPUT_BYTES_MIN);
         if self.end == self.input.len() {
-            self.input.grow_to((2 * self.input.len()).min(INPUT_BYTES_MAX));
+            self.input.acquire((2 * self.input.len()).min(INPUT_BYTES_MAX));
         }
         if self.start > 0 {
             self.input.copy_within(self.start..self.end, 0);

@@ -16,10 +16,9 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use weft_run_protocol::{DECLINED, Request};
-use weft_sys::{call_pins, clock};
+use weft_run_protocol::Request;
+use weft_sys::call_pins;
 
 use crate::evictor::joining::Welcome;
 use crate::evictor::{self, Origin};
@@ -32,10 +31,6 @@ use crate::runtime::threads::BlockedSignals;
 use crate::runtime::{kernel_maps, obstacles, own_heap, threads};
 use crate::tracking;
 use file_limit::beyond_file_limit;
-
-/// A fork waits at most this long for evictions, which then continue beside the child.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(2);
-const ROOM_PAUSE: Duration = Duration::from_millis(2);
 
 /// A fork in progress.
 struct Fork {
@@ -97,25 +92,12 @@ unsafe extern "C" fn __wrap_pthread_atfork(before: Handler, parent: Handler, chi
 }
 
 extern "C" fn prepare() {
-    await_room();
     let heap = HeapLocks::take();
     deferred_signals::begin();
     let (signals, access) = (BlockedSignals::new(), Access::exclusive());
     access.iter().for_each(|access| access.process(find_wiped_mappings));
     let announcement = access.as_ref().and_then(|access| access.process(announce));
     FORK.set(Some(ManuallyDrop::new(Fork { heap, signals, announcement, access })));
-}
-
-/// Lets the pager make room for copies on write. This holds no lock while it sleeps, because the eviction thread needs them.
-fn await_room() {
-    let ask = |process: &mut Process| {
-        let bytes = process.mappings.content_bytes();
-        process.active_membership().is_none() || job().call(Request::WillFork { bytes }) != DECLINED
-    };
-    let began = clock::now();
-    while Access::shared().is_some_and(|access| !access.process(ask)) && clock::since(began) < ROOM_TIMEOUT {
-        std::thread::sleep(ROOM_PAUSE);
-    }
 }
 
 /// The pager must know what a fork wipes, and a raw `madvise` has not told it.

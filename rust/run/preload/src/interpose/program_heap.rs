@@ -99,8 +99,8 @@ unsafe extern "C" fn empty_extent(
     let _access = Access::shared();
     // SAFETY: jemalloc has no use for the content of this part of its extent.
     unsafe {
-        match releasing_calls::programs_functions() {
-            Some(functions) => (functions.madvise)(at, len, libc::MADV_DONTNEED) != 0,
+        match releasing_calls::programs_madvise() {
+            Some(madvise) => madvise(at, len, libc::MADV_DONTNEED) != 0,
             None => releasing_calls::would_bypass_hooks() || own_mappings::madvise(at, len, libc::MADV_DONTNEED) != 0,
         }
     }
@@ -216,5 +216,5 @@ unsafe extern "C" fn __wrap_madvise(at: *mut c_void, len: usize, advice: c_int) 
         return -1;
     }
     // SAFETY: the caller's promise.
-    unsafe { (releasing_calls::programs_functions().unwrap_or(&releasing_calls::RAW).madvise)(at, len, advice) }
+    unsafe { releasing_calls::programs_madvise().unwrap_or(own_mappings::madvise)(at, len, advice) }
 }

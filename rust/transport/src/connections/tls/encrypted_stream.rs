@@ -390,7 +390,7 @@ impl TlsStream {
         self.end += got;
         (self.over, self.is_socket_empty) = (got == 0, self.end < self.input.len());
         if self.end == self.input.len() && self.input.len() < INPUT_BYTES_MAX {
-            self.input.grow_to((self.input.len() * 2).min(INPUT_BYTES_MAX));
+            self.input.acquire((self.input.len() * 2).min(INPUT_BYTES_MAX));
         }
         Ok(())
     }
