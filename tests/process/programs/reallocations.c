@@ -4,9 +4,11 @@
 #include <errno.h>
 #include <malloc.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/resource.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -47,6 +49,17 @@ static void habits(void) {
     }
     volatile size_t too_much = SIZE_MAX - PAGE;
     assert(!realloc(at, too_much) && errno == ENOMEM && !malloc(too_much) && !calloc(too_much, 2));
+
+    struct rlimit before, tight;
+    size_t mapped_pages;
+    FILE *sizes_now = fopen("/proc/self/statm", "r");
+    void *large = malloc(900 * MIB);
+    assert(large && fscanf(sizes_now, "%zu", &mapped_pages) == 1 && getrlimit(RLIMIT_AS, &before) == 0);
+    tight = (struct rlimit){mapped_pages * PAGE + 80 * MIB, before.rlim_max};
+    assert(setrlimit(RLIMIT_AS, &tight) == 0 && (large = realloc(large, 901 * MIB)) && setrlimit(RLIMIT_AS, &before) == 0);
+    void *huge = malloc(8ul << 40), *grown = realloc(large, 8ul << 40);
+    assert(!huge == !grown);
+    free(huge), free(grown ? grown : large);
 
     int status;
     if (fork() == 0) check(resize(at, size, 60 * MIB), 60 * MIB), _exit(0);

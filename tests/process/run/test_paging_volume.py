@@ -10,6 +10,8 @@ from tests.process.run.test_failing_jobs import enter_cgroup, finish, start
 from tests.process.run.test_failing_jobs import pytestmark as pytestmark
 from tests.process.run.test_gate import WITHOUT_PRIVILEGES
 
+BURSTS = ("fork", "vfork", "system", "share")
+
 
 def build(name, folder):
     subprocess.run(["cc", "-O2", "-fno-builtin", "-w", PROGRAMS / f"{name}.c", "-o", folder / name], check=True)
@@ -29,9 +31,10 @@ def test_job_keeps_most_of_its_cgroup_resident(pool, in_cgroup, tmp_path, cgroup
 
 
 @pytest.mark.parametrize("cgroup_mib", [512])
-@pytest.mark.parametrize("filled", ["420", "640"], ids=["fitting", "paging"])
-def test_fork_in_a_full_cgroup_leaves_room_for_copies(pool, in_cgroup, tmp_path, filled):
-    finish(start(pool, "", build("resident", tmp_path), filled, "80", first=in_cgroup))
+@pytest.mark.parametrize(("filled", "burst"), [("420", "fork"), *(("640", it) for it in BURSTS)])
+def test_full_cgroup_makes_room_for_what_is_not_paged(pool, in_cgroup, tmp_path, filled, burst):
+    said = finish(start(pool, "", build("resident", tmp_path), filled, burst, first=in_cgroup))
+    assert not any("OOM-killed" in line for line in said)
 
 
 def test_growing_block_is_not_fetched(pool, tmp_path):

@@ -20,7 +20,6 @@ _EXIT_S: Final = 3.0
 _ORDINARY_BYTES: Final = 32 * MIB
 """Any process may have so much that is not paged."""
 _KILLED: Final = 128 + signal.SIGKILL
-_REMEDY: Final = "Request more memory, lower --local, or use `weft run --swap`, which pages all memory"
 
 
 class _Sample(NamedTuple):
@@ -44,7 +43,10 @@ class OomWatch:
         counter: Path | None = None,
         *,
         refusal: Callable[[], str] = str,
+        may_grow: bool = False,
     ) -> None:
+        lower = f"pass a --local below {format_size(local_bytes)}" if may_grow else "lower --local"
+        self._remedy = f"Request more memory, {lower}, or use `weft run --swap`, which pages all memory"
         self._refusal = refusal
         self._local_bytes, self._prepare = local_bytes, prepare
         self._counter = counter or find_kill_counter()
@@ -105,13 +107,13 @@ class OomWatch:
             holders.append((sum(small), f"{len(small)} processes", SMALL_PROCESSES))
         size_bytes, holder, cause = max(holders, default=(0, "", ""))
         if size_bytes > _ORDINARY_BYTES:
-            return f"Shortly before, {holder} had {format_size(size_bytes)} that could not be paged: {cause}. {_REMEDY}"
+            return f"Shortly before, {holder} had {format_size(size_bytes)} that could not be paged: {cause}. {self._remedy}"
         if refusal := self._refusal():
             return f"Its pages could not be evicted: {refusal}"
         resident = format_size(sum(sample.use.private_bytes for sample in samples))
         return (
             f"At the last sample, the job had {resident} resident, with --local {format_size(self._local_bytes)}; "
-            f"files in tmpfs and other programs count too. {_REMEDY}"
+            f"files in tmpfs and other programs count too. {self._remedy}"
         )
 
     def _count_kills(self) -> int:

@@ -28,6 +28,8 @@ _GROWTH_BYTES_PER_S: Final = 2 << 30
 _PROCESSES_PAUSE_S_MIN: Final = 0.1
 _PRESSURE_PAUSE_S_MIN: Final = 0.02
 _PAUSE_S_MAX: Final = 1.0
+_SPAWNING_S: Final = 10.0
+"""A job that has started a small process may start many at once. For this long, it gets only its --local."""
 _SAMPLE_PART: Final = 125
 """Each of the loops takes at most this part of a CPU."""
 
@@ -41,12 +43,13 @@ class BudgetKeeper:
         self._may_grow = sizes.may_grow
         self._cgroups = find_limiting_cgroups()[:1] if sizes.may_grow else []
         self._mapped_bytes = 0
+        self._grows_from_s = 0.0
         self._sharing = Sharing(sizes)
         self._overflow = Overflow(sizes.local_bytes)
         self._connected_bytes = 0
         """The resident memory of the connected processes, until paging begins."""
         self._use, self._send = use, send
-        self._unconnected: dict[int, int] = {}
+        self._unconnected: dict[int, int] | None = None
         self._unconnected_bytes = 0
         self._lock = threading.Lock()
 
@@ -112,7 +115,9 @@ class BudgetKeeper:
         return self._most_bytes - self._connected_bytes
 
     def _measure_unconnected(self, use: Use, processes: list[int]) -> None:
-        before, sizes = self._unconnected, {one: measure_process(one).private_bytes for one in processes}
+        before, sizes = self._unconnected or {}, {one: measure_process(one).private_bytes for one in processes}
+        if use.processes and self._unconnected is not None and sizes.keys() - before.keys():
+            self._grows_from_s = time.monotonic() + _SPAWNING_S
         # A new child appears to have all of its parent's memory until it connects or executes a program, so memory
         # counts only when two samples show it.
         lasting = {one: min(size, before[one]) for one, size in sizes.items() if one in before}
@@ -126,7 +131,7 @@ class BudgetKeeper:
             local_bytes = self._overflow.local_bytes = self._sharing.limit_bytes
             planned_bytes = plan_budget(self._overflow.limit_bytes, self.unpaged_bytes, held_bytes, memory)
             least_bytes = most_bytes = with_hysteresis(self._least_bytes, planned_bytes, local_bytes)
-            if self._may_grow and self._sharing.is_alone:
+            if self._may_grow and self._sharing.is_alone and time.monotonic() >= self._grows_from_s:
                 grown_bytes = plan_growth(held_bytes, self._mapped_bytes, memory)
                 most_bytes = max(least_bytes, with_hysteresis(self._most_bytes, grown_bytes, local_bytes))
             if not may_raise:

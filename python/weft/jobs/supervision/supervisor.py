@@ -77,7 +77,9 @@ class Supervisor:
         self._regions = TemporaryRegions(lenders, disk, self._pager.send)
         self._budget = BudgetKeeper(sizes, self._use, self._pager.send)
         self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, warn)
-        self._oom_watch = OomWatch(sizes.local_bytes, self._prepare_oom_report, refusal=lambda: self._regions.refusal)
+        self._oom_watch = OomWatch(
+            sizes.local_bytes, self._prepare_oom_report, refusal=lambda: self._regions.refusal, may_grow=sizes.may_grow
+        )
         self._heap_limits = HeapLimits()
         self._peak = JobPeak(lambda: self._summary.has_evicted)
         self._watchdog: Watchdog | None = None

@@ -68,6 +68,7 @@ functions! {
     SYSTEM c"system": unsafe extern "C-unwind" fn(*const c_char) -> c_int;
     THRD_CREATE c"thrd_create": unsafe extern "C" fn(*mut pthread_t, Body, *mut c_void) -> c_int;
     UNSHARE c"unshare": extern "C" fn(c_int) -> c_int;
+    VFORK c"vfork": Variadic;
 }
 
 impl<F: Copy> NextFunction<F> {

@@ -100,8 +100,8 @@ pub enum Request {
     Reserve { bytes: u64 },
     /// Page a new mapping, which `is_empty` unless it was moved there.
     Register { start: u64, end: u64, is_empty: bool },
-    /// A process with so many writable bytes is about to fork. [`DECLINED`] until there is memory for its child's copies.
-    WillFork { bytes: u64 },
+    /// So much memory that is not paged may be used soon, or at any time if it `is_lasting`. [`DECLINED`] until it is free.
+    MakeRoom { bytes: u64, is_lasting: bool },
     /// The announced fork has happened, or has failed.
     Forked,
     /// Page an older mapping, which may have content unless it `is_empty`. A series of these ends with one that `is_last`.

@@ -9,8 +9,9 @@ use libc::{AT_FDCWD, pid_t};
 
 use super::environment::{if_adjusted, with_adjusted};
 use super::target::Target;
+use crate::job::room;
 use crate::next_function::{
-    EXECL, EXECLE, EXECLP, EXECV, EXECVE, EXECVEAT, EXECVP, EXECVPE, FEXECVE, POSIX_SPAWN, POSIX_SPAWNP, Texts,
+    EXECL, EXECLE, EXECLP, EXECV, EXECVE, EXECVEAT, EXECVP, EXECVPE, FEXECVE, POSIX_SPAWN, POSIX_SPAWNP, Texts, VFORK,
 };
 use crate::runtime::variables::Environment;
 
@@ -141,6 +142,7 @@ macro_rules! spawning {
             arguments: Texts,
             given: Texts,
         ) -> c_int {
+            room::before_spawn();
             // SAFETY: as above.
             let start = |it| unsafe { $function.get()(child, program, actions, attributes, arguments, it) };
             with_adjusted($target(program), Environment(given), start)
@@ -149,3 +151,20 @@ macro_rules! spawning {
 }
 
 spawning!(posix_spawn => POSIX_SPAWN, |path| Target::Path(AT_FDCWD, path); posix_spawnp => POSIX_SPAWNP, Target::Name);
+
+/// The child returns from this call first, and so would destroy a stack frame of this library.
+#[unsafe(no_mangle)]
+#[unsafe(naked)]
+unsafe extern "C" fn vfork() -> pid_t {
+    extern "C" fn prepare() -> extern "C" fn() -> c_int {
+        room::before_spawn();
+        VFORK.get()
+    }
+    #[cfg(target_arch = "x86_64")]
+    naked_asm!("push rax", "call {prepare}", "pop rcx", "jmp rax", prepare = sym prepare);
+    #[cfg(target_arch = "aarch64")]
+    naked_asm!(
+        "stp x29, x30, [sp, #-16]!", "bl {prepare}", "mov x16, x0", "ldp x29, x30, [sp], #16", "br x16",
+        prepare = sym prepare,
+    );
+}

@@ -5,6 +5,7 @@ use std::ffi::{CStr, CString, c_char, c_int};
 
 use super::environment::{self, Change};
 use super::target::Target;
+use crate::job::room;
 use crate::next_function::{POPEN, SYSTEM};
 use crate::runtime::variables::{Environment, PRELOAD, REPLACED};
 
@@ -33,12 +34,14 @@ fn wrapped(command: *const c_char) -> Option<CString> {
 
 #[unsafe(no_mangle)]
 unsafe extern "C-unwind" fn system(command: *const c_char) -> c_int {
+    room::before_spawn();
     // SAFETY: the caller's promise.
     unsafe { SYSTEM.get()(wrapped(command).as_deref().map_or(command, CStr::as_ptr)) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C-unwind" fn popen(command: *const c_char, mode: *const c_char) -> *mut libc::FILE {
+    room::before_spawn();
     // SAFETY: the caller's promise.
     unsafe { POPEN.get()(wrapped(command).as_deref().map_or(command, CStr::as_ptr), mode) }
 }

@@ -24,7 +24,7 @@ use crate::evictor::joining::Welcome;
 use crate::evictor::{self, Origin};
 use crate::job::mappings::Flags;
 use crate::job::state::{Access, Membership, Phase, Process, STATE, job};
-use crate::job::thread_count;
+use crate::job::{room, thread_count};
 use crate::next_function::{ForkHandler as Handler, REGISTER_ATFORK};
 use crate::runtime::heap_locks::{self, HeapLocks};
 use crate::runtime::threads::BlockedSignals;
@@ -92,6 +92,7 @@ unsafe extern "C" fn __wrap_pthread_atfork(before: Handler, parent: Handler, chi
 }
 
 extern "C" fn prepare() {
+    room::before_fork();
     let heap = HeapLocks::take();
     deferred_signals::begin();
     let (signals, access) = (BlockedSignals::new(), Access::exclusive());

@@ -138,7 +138,7 @@ unsafe fn reallocate_in_heap(at: *mut c_void, size: size_t) -> *mut c_void {
     unsafe {
         // jemalloc would put pages of an altered block to other uses, so that is only freed whole.
         let is_altered = altered_blocks::find(at).is_some();
-        if is_altered || size >= mapped_blocks::GROWN_BYTES_MIN {
+        if is_altered || size >= mapped_blocks::grown_bytes_min() {
             let len = jemalloc::malloc_usable_size(at);
             if size > len || size == 0 {
                 return copy_and_free(at, len, size);
@@ -156,7 +156,7 @@ unsafe fn copy_and_free(at: *mut c_void, len: usize, size: size_t) -> *mut c_voi
     unsafe {
         let moved = match size {
             0 => null_mut(),
-            _ => allocate_mapped(size, mapped_blocks::GROWN_BYTES_MIN).unwrap_or_else(|| malloc(size)),
+            _ => allocate_mapped(size, mapped_blocks::grown_bytes_min()).unwrap_or_else(|| malloc(size)),
         };
         if !moved.is_null() {
             moved.copy_from_nonoverlapping(at, len.min(size));

@@ -49,6 +49,7 @@ const REPLACED: &[&CStr] = &[
     c"thrd_create",
     c"fork",
     c"_Fork",
+    c"vfork",
     c"forkpty",
     c"daemon",
     c"execl",

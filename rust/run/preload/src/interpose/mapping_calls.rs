@@ -11,6 +11,7 @@ use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, PROT_WRITE, off_t,
 use weft_sys::memory::PAGE_BYTES;
 
 use crate::job::mappings::Flags;
+use crate::job::room;
 use crate::job::state::Access;
 use crate::next_function::BRK;
 use crate::runtime::releasing_calls::functions;
@@ -97,6 +98,9 @@ pub unsafe fn map(
 ) -> *mut c_void {
     // SAFETY: the caller's promise.
     let call = |flags| unsafe { (functions().mmap)(at, len, protection, flags, file, offset) };
+    if flags & libc::MAP_SHARED != 0 && protection & PROT_WRITE != 0 {
+        room::before_shared_mapping(len);
+    }
     // Reading a read-only mapping takes no memory natively, and the pager could not evict what it had installed there.
     let is_read_only = protection != libc::PROT_NONE && protection & PROT_WRITE == 0;
     let (is_pageable, is_fixed) =
@@ -125,6 +129,15 @@ pub unsafe fn map(
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn munmap(at: *mut c_void, len: size_t) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe { unmap(at, len) }
+}
+
+/// As `munmap`.
+///
+/// # Safety
+/// As in C.
+pub unsafe fn unmap(at: *mut c_void, len: size_t) -> c_int {
     // SAFETY: the caller's promise.
     let call = || unsafe { (functions().munmap)(at, len) };
     let Some(access) = access(Access::shared) else { return call() };

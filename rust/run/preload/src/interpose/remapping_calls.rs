@@ -15,6 +15,15 @@ use crate::tracking;
 /// Declared with `...` in C; the last argument counts only with `MREMAP_FIXED`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_int, new: *mut c_void) -> *mut c_void {
+    // SAFETY: the caller's promise.
+    unsafe { remap(at, from, to, flags, new) }
+}
+
+/// As `mremap`.
+///
+/// # Safety
+/// As in C.
+pub unsafe fn remap(at: *mut c_void, from: size_t, to: size_t, flags: c_int, new: *mut c_void) -> *mut c_void {
     let new = if flags & MREMAP_FIXED == 0 { std::ptr::null_mut() } else { new };
     let access = access(Access::exclusive);
     // Linux 5.10 reports a move that also shrinks with its old length. So that is a move, and then an unmapping.

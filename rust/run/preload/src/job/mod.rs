@@ -1,5 +1,6 @@
 //! This process as a member of its job.
 
 pub mod mappings;
+pub mod room;
 pub mod state;
 pub mod thread_count;

@@ -30,8 +30,7 @@ pub struct Functions {
     pub madvise: Madvise,
 }
 
-/// The system calls themselves.
-pub const RAW: Functions = Functions {
+const RAW: Functions = Functions {
     mmap: own_mappings::mmap,
     munmap: own_mappings::munmap,
     mremap: own_mappings::mremap,
@@ -39,16 +38,11 @@ pub const RAW: Functions = Functions {
 };
 
 static NEXT: OnceLock<Functions> = OnceLock::new();
-static FIRST: OnceLock<Functions> = OnceLock::new();
+static FIRST_MADVISE: OnceLock<Madvise> = OnceLock::new();
 
 /// Looks the functions up, before the program's own code.
 pub fn begin() {
-    let _ = FIRST.set(Functions {
-        mmap: function(libc::RTLD_DEFAULT, c"mmap"),
-        munmap: function(libc::RTLD_DEFAULT, c"munmap"),
-        mremap: function(libc::RTLD_DEFAULT, c"mremap"),
-        madvise: function(libc::RTLD_DEFAULT, c"madvise"),
-    });
+    let _ = FIRST_MADVISE.set(function(libc::RTLD_DEFAULT, c"madvise"));
     let (mmap, munmap) = (next_function(c"mmap"), next_function(c"munmap"));
     let _ = NEXT.set(Functions { mmap, munmap, mremap: next_function(c"mremap"), madvise: next_function(c"madvise") });
 }
@@ -58,15 +52,20 @@ pub fn functions() -> &'static Functions {
     NEXT.get().filter(|_| !threads::is_ours()).unwrap_or(&RAW)
 }
 
-/// The functions that the program calls, if this is one of its threads.
-pub fn programs_functions() -> Option<&'static Functions> {
-    FIRST.get().filter(|_| !threads::is_ours())
+/// The `madvise` that the program calls, if this is one of its threads.
+pub fn programs_madvise() -> Option<Madvise> {
+    FIRST_MADVISE.get().filter(|_| !threads::is_ours()).copied()
 }
 
 /// Whether a hook may miss a release by this thread.
 pub fn would_bypass_hooks() -> bool {
-    let (Some(first), Some(next)) = (FIRST.get(), NEXT.get()) else { return false };
-    threads::is_ours() && (!threads::is_own() || may_be_patched(first.madvise) || may_be_patched(next.madvise))
+    let (Some(first), Some(next)) = (FIRST_MADVISE.get(), NEXT.get()) else { return false };
+    threads::is_ours() && (!threads::is_own() || may_be_patched(*first) || may_be_patched(next.madvise))
+}
+
+/// Whether a hook may replace this library's exported functions, and so miss its own calls of `mremap`.
+pub fn may_replace_exports() -> bool {
+    FIRST_MADVISE.get().is_none_or(|first| threads::as_ours(|| may_be_patched(*first)))
 }
 
 /// A patch makes the function's page a private copy of the file's.

@@ -92,11 +92,12 @@ impl Pager {
         // A budget that was raised for lack of remote memory is itself an excess.
         let raised = if self.storage.is_full() { 0 } else { self.job.budget.limit * PAGE_BYTES };
         let limit = self.settings.local_bytes.max(raised);
+        let grown = if self.grant.most > self.grant.least { self.grant.most * PAGE_BYTES } else { 0 };
         let charged = self.job.charged() * PAGE_BYTES;
         self.monitor.was_full =
             charged > self.settings.local_bytes && (self.monitor.was_full || self.storage.shortage().is_some());
         let excess = match self.storage.shortage() {
-            _ if charged <= limit + limit / EXCESS_PART => None,
+            _ if charged <= grown.max(limit + limit / EXCESS_PART) => None,
             shortage @ Some(_) if self.job.capacity() > 0 => shortage,
             _ if self.job.capacity() > 0 && !self.storage.is_full() && !self.monitor.was_full => {
                 Some((Excess::Unevictable, String::new()))

@@ -36,8 +36,8 @@ impl Pager {
                 self.process(id).moved = None;
                 self.register(id, start / PAGE_BYTES..end / PAGE_BYTES).is_ok().into()
             }
-            Request::WillFork { bytes } if self.make_room_for_fork(id, bytes / PAGE_BYTES) => 0,
-            Request::WillFork { .. } => DECLINED,
+            Request::MakeRoom { bytes, is_lasting } if self.make_room(id, bytes / PAGE_BYTES, is_lasting) => 0,
+            Request::MakeRoom { .. } => DECLINED,
             Request::Forked => {
                 self.unborn_of(id).for_each(|child| child.is_forked = true);
                 0
