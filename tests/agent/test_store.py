@@ -246,7 +246,7 @@ def test_disk_error_leaves_no_partial_object(tmp_path: Path, error_number: int, 
         store.check(before)
         store.close()
         again = Store(directory, spare_bytes=0)
-        assert list((directory / "incoming").iterdir()) == []
+        assert list((directory / "incoming").glob("*.*")) == []
         for one in again.hashes():
             again.check(one)
         # The disk works again.

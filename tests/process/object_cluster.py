@@ -84,7 +84,7 @@ class ObjectCluster:
         A node may be asked to copy an object that a program is just putting there; the later of the two replaces the
         other.
         """
-        incoming = [path for name in self.nodes for path in (self.store_of(name) / "incoming").iterdir()]
+        incoming = [path for name in self.nodes for path in (self.store_of(name) / "incoming").glob("*.*")]
         return self.holders(object_hash) == sorted(self.nodes) and not incoming
 
 

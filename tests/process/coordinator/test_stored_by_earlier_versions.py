@@ -17,11 +17,13 @@ import msgspec
 import pytest
 
 import weft
+from tests.agent.test_store import BLOCKS, SMALL, keep
 from tests.coordinator.test_catching_up import read_log
 from tests.process.conftest import Pool
 from tests.process.ledger.test_witnesses import blobs_of, emergency_layer, run_with_http, start_witness
 from tests.process.object_cluster import ObjectCluster, object_cluster, start_coordinator
 from tests.process.releases import package_of
+from weft.agent.objects.store import Store
 from weft.cli.demo.crew import Crew
 from weft.config.cluster_variables import OWN_SETTINGS
 from weft.ledger.core.replay import follow
@@ -135,3 +137,21 @@ def test_large_object_of_0_5_is_read_whole_and_in_parts(tmp_path: Path) -> None:
                 assert file.read(4_096) == content[offset : offset + 4_096]
         with pool.cluster.open(object_hash) as file:
             assert file.read() == content
+
+
+def test_0_5_refuses_a_store_once_it_has_objects_in_the_new_format(tmp_path: Path) -> None:
+    directory = tmp_path / "store"
+    environment = {**os.environ, "PYTHONPATH": str(package_of("02a88b3b", tmp_path))}
+    program = [sys.executable, "-c", _STORE_OBJECT, str(directory)]
+    Store(directory).close()
+    subprocess.run(program, input=b"earlier", env=environment, check=True, timeout=60)
+    with Store(directory) as store:
+        keep(store, SMALL)
+        keep(store, BLOCKS)
+    for _ in range(2):
+        earlier = subprocess.run(program, input=b"later", env=environment, capture_output=True, check=False, timeout=60)
+        with Store(directory) as store:
+            assert len(store.hashes()) == 3
+            for object_hash in store.hashes():
+                store.check(object_hash)
+        assert b"could not list its contents: Is a directory" in earlier.stderr

@@ -58,7 +58,7 @@ def test_full_disk_is_no_target_and_serves_reads(disk: Path) -> None:
             cluster.cluster.put(bytes(MIB), replicas=1)
 
         assert cluster.cluster.get(kept) == b"kept"
-        assert list((disk / "store" / "incoming").iterdir()) == []
+        assert list((disk / "store" / "incoming").glob("*.*")) == []
         filler.unlink()
         (short,) = [one.hash for one in cluster.cluster.ask(cluster.cluster.coordinator.objects(absent=True)).objects]
         wait_until(lambda: targets(cluster, short) == ["a"])

@@ -3,6 +3,7 @@
     DIR/objects/ab/ab12…            the bytes
     DIR/objects/ab/ab12….chunks     the digests of its blocks or, by their length, of its chunks (`object_digests`)
     DIR/incoming/                   what is being received; emptied when the store is opened
+    DIR/incoming/format-2/          an empty folder, which keeps 0.5.0 and earlier versions out (`_mark_format`)
     DIR/lock                        held by the process that uses the store; `weft node` adds lock.holder
 
 A file gets its name only when it is complete: it is written under another name, hashed meanwhile, synced, and renamed
@@ -104,6 +105,8 @@ class Store(Closeable):
         self.directory = directory
         self._objects = directory / "objects"
         self._incoming = directory / "incoming"
+        self._format_mark = self._incoming / "format-2"
+        self._is_marked = False
         self._capacity_bytes = capacity_bytes
         self._spare_bytes = spare_bytes
         self._disk = RealDisk()
@@ -315,7 +318,8 @@ class Store(Closeable):
 
     def _find_objects(self) -> None:
         for left_over in self._incoming.iterdir():
-            self._disk.remove(left_over)
+            if left_over != self._format_mark:
+                self._disk.remove(left_over)
         for path in self._objects.glob("??/*"):
             if path.suffix == _CHUNKS and not path.with_suffix("").exists():
                 # A crash between the two renames of `_keep`, or between the two removals, leaves the digests.
@@ -375,12 +379,23 @@ class Store(Closeable):
         self._read(object_hash, index * CHUNK_BYTES, chunk)
         return block_digests(chunk)
 
+    def _mark_format(self) -> None:
+        """Keep out 0.5.0 and earlier versions, which would delete objects in this format as damaged.
+
+        They first remove the files in `incoming`, and refuse to start if that fails, as it does for a folder.
+        """
+        if not self._is_marked:
+            self._format_mark.mkdir(mode=0o700, exist_ok=True)
+            self._disk.sync_folder(self._incoming)
+            self._is_marked = True
+
     def _keep(self, draft: "IncomingObject", digests: bytes) -> None:
         """Give a complete file its name. The object exists only after the last rename."""
         path = self._path(draft.object_hash)
         chunks = path.with_name(path.name + _CHUNKS)
         beside = draft.path.with_name(draft.path.name + _CHUNKS)
         try:
+            self._mark_format()
             path.parent.mkdir(mode=0o700, exist_ok=True)
             if has_digests := draft.size_bytes > BLOCK_BYTES:
                 descriptor = self._disk.create(beside)
