@@ -6,12 +6,14 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from unittest.mock import Mock
 
 import pytest
 
 from weft.api.client.encryption import PROBE
 from weft.api.client.http import SyncHttpxHttp
 from weft.model.errors import Disconnected, TimedOut
+from weft.runtime.http_exchange import ResponseParser
 from weft.runtime.http_sockets import SocketTransport
 from weft.runtime.httpx_import import httpx
 
@@ -118,3 +120,22 @@ def test_header_with_line_break_is_not_sent() -> None:
             client.get(server.url, headers={"a": "1\r\nb: 2"})
         assert client.get(server.url).content == b"ok"
         assert len(server.requests[0]) == 1
+
+
+@pytest.mark.parametrize("callback", ["on_message_begin", "on_header", "on_body", "on_message_complete"])
+@pytest.mark.parametrize("raised", [KeyboardInterrupt, SystemExit, RuntimeError])
+def test_exception_of_a_signal_handler_is_not_taken_for_a_bad_response(
+    callback: str, raised: type[BaseException], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ResponseParser, callback, Mock(side_effect=raised))
+    with serving(OK) as server, closing(SyncHttpxHttp(server.url)) as http:
+        with pytest.raises(raised):
+            http.send(PROBE, DEADLINE_S)
+        assert server.closed.wait(DEADLINE_S)
+
+
+def test_trailer_is_not_taken_for_a_header() -> None:
+    response = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nlink: </a>\r\n\r\n"
+    with serving(response) as server, closing(SyncHttpxHttp(server.url)) as http:
+        answer = http.send(PROBE, DEADLINE_S)
+        assert (answer.body, answer.headers.get("link")) == (b"ok", None)

@@ -39,6 +39,10 @@ class ResponseParser:
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            # httptools wraps whatever is raised in a callback, also by a signal handler, such as KeyboardInterrupt.
+            raised = error.__context__ if isinstance(error, httptools.HttpParserCallbackError) else None
+            if raised is not None and not isinstance(raised, httpx.RemoteProtocolError):
+                raise raised from None
             self.keeps_connection = False
             if not self._is_complete:
                 raise httpx.RemoteProtocolError(f"the response is not HTTP: {error}") from error
@@ -60,8 +64,9 @@ class ResponseParser:
             raise httpx.RemoteProtocolError("a second response")
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Note a header."""
-        self._headers.append((name, value.rstrip()))
+        """Note a header, but not a trailer."""
+        if not self._status:
+            self._headers.append((name, value.rstrip()))
 
     def on_headers_complete(self) -> None:
         """Note the status, unless it is an interim one such as 103."""
