@@ -20,7 +20,9 @@ from weft.api.server.server import HttpServer
 from weft.client.datasets.http_source import HttpSource
 from weft.client.datasets.source import Uncacheable
 from weft.ledger.availability.server import service
-from weft.model.errors import Rejected
+from weft.model.errors import Disconnected, Rejected
+from weft.runtime.http_exchange import ResponseParser
+from weft.runtime.httpx_import import httpx
 
 _TOKEN = "t" * 40
 _REQUEST = (
@@ -41,6 +43,11 @@ _RESPONSE = (
     b"weft-role: %s\nweft-cluster: ab\nweft-position: 7\nweft-coordinators: http://10.0.0.1:1 https://[::1]:2/a\n"
     b"weft-encryption: on\nweft-version: 0.4.0"
 )
+_RESPONSE_BYTES = (
+    b"HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}",
+    b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\na: b\r\n\r\n",
+    b"HTTP/1.0 503 Unavailable\r\nconnection: close\r\n\r\n{}",
+)
 _FILE = (
     b'Content-Range: bytes 2-3/10\nETag: W/"a"\nContent-Encoding: identity\n'
     b"Last-Modified: Fri, 08 Jan 2027 10:10:13 GMT\nDate: Fri, 08 Jan 2027 10:10:19 GMT"
@@ -58,8 +65,17 @@ def parsers() -> list[Parser]:
         Parser("connection", home.receive, _CONNECTIONS, accepts_seeds=False),
         Parser("witness", _read_at_witness, [b"weft-height: 7\nweft-cluster: " + b"ab" * 32]),
         Parser("coordinator's response", _read_response, [_RESPONSE % role for role in (b"writer", b"follower")]),
+        Parser("response's bytes", _parse_response, _RESPONSE_BYTES),
         Parser("web server's response", _read_file, [_FILE]),
     ]
+
+
+def _parse_response(content: bytes) -> object:
+    parser = ResponseParser()
+    try:
+        return parser.feed(content) or parser.feed(b"")
+    except httpx.RemoteProtocolError as error:
+        raise Disconnected(str(error)) from error
 
 
 def _headers_of(content: bytes) -> dict[str, str]:

@@ -35,11 +35,14 @@ _PUBLISHER = SigningKey(bytes(32), Domain.PUBLISHER)
 def parsers() -> list[Parser]:
     offer = object_messages.Offer(object_hash="ab" * 32, size_bytes=1, errand=2)
     granted = object_messages.Granted(transfer_id=1, size_bytes=2, slot="a", advert=b"b")
+    put = object_messages.Put(object_hash="ab" * 32, content=b"a")
+    read = object_messages.Read(object_hash="ab" * 32, offset=0, size_bytes=1)
+    part = object_messages.Part(object_bytes=1, content=b"a", digests=bytes(32))
     post = Post(SigningKey(bytes(32), Domain.PEER), b"secret")
     envelope = wrap(_PUBLISHER, bytes(16), Kind.BLOB, 1, b"payload")
     return [
-        Parser("object request", object_messages.decode_request, [object_messages.encode(offer)]),
-        Parser("object answer", object_messages.decode_answer, [object_messages.encode(granted)]),
+        Parser("object request", object_messages.decode_request, list(map(object_messages.encode, (offer, put, read)))),
+        Parser("object answer", object_messages.decode_answer, list(map(object_messages.encode, (granted, part)))),
         Parser("metadata", Metadata.decode, [Metadata(host="::1", port=1, device="mlx5").encode(), b"\1\2\3\4\0\1\1a"]),
         Parser("descriptors", deserialize, [serialize([XferDesc(addr=1, size=2, mr_id=3, lkeys=[4], advert=b"a")])]),
         Parser("uccl item", _read_item, [wire_vectors()["item"]]),
