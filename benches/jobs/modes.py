@@ -34,7 +34,7 @@ class Setup:
     local_bytes: int
     peak_bytes: int
     has_cgroup: bool
-    """Whether `weft run` gets the same cgroup as swap, and its defaults. Otherwise it gets `--local`, and more memory."""
+    """Whether `weft run` gets the cgroup of swap, and its defaults. Otherwise it gets `--local`, and more memory."""
     flags: Sequence[str] = ("-v",)
     """A baseline gets none, because `-v` costs older versions CPU time."""
 

@@ -76,7 +76,7 @@ def test_peak_is_measured_until_the_job_is_paged(has_evicted):
 
 def test_costly_diagnostic_skips_snapshots(monkeypatch):
     seen = []
-    monkeypatch.setattr(time, "thread_time", lambda: len(seen) / 32)
+    monkeypatch.setattr(time, "thread_time", lambda: len(seen) / 64)
     note = paced(lambda snapshot: seen.append(snapshot.time_s))
     for time_s in range(10):
         note(Snapshot(time_s, {}, {}))

@@ -16,6 +16,10 @@ use crate::pages::Pages;
 use crate::sharing::Sharing;
 use crate::victims::Victims;
 
+/// Names an address space. It is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SpaceId(pub u64);
+
 /// The state of 64 pages, as bits.
 #[derive(Debug, Default)]
 pub struct Block {

@@ -28,9 +28,9 @@ mod shadow;
 mod sharing;
 mod victims;
 
-pub use address_space::{AddressSpace, Block};
+pub use address_space::{AddressSpace, Block, SpaceId};
 pub use budget::{Budget, Phase};
-pub use job::{Job, Load, SpaceId};
+pub use job::{Job, Load};
 pub use pages::Pages;
 pub use readahead::{Plan, ZEROED_PAGES_MAX};
 pub use removal::{Event, Removal, batch_of};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use weft_paging::eviction::{EvictionPolicy, FarthestFirst};
 
-use crate::job::SpaceId;
+use crate::address_space::SpaceId;
 use crate::pages::Pages;
 use crate::victims::BLOCKS;
 

@@ -10,14 +10,10 @@ pub use faults::Load;
 
 use weft_paging::slots::Slots;
 
-use crate::address_space::{AddressSpace, Block};
+use crate::address_space::{AddressSpace, Block, SpaceId};
 use crate::budget::{Budget, Phase};
 use crate::shadow::Shadow;
 use crate::sharing::Sharing;
-
-/// Names an address space. It is never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SpaceId(pub u64);
 
 /// The memory of all processes of one `weft run`.
 #[derive(Debug)]

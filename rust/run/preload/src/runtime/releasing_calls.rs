@@ -39,10 +39,15 @@ const RAW: Functions = Functions {
 
 static NEXT: OnceLock<Functions> = OnceLock::new();
 static FIRST_MADVISE: OnceLock<Madvise> = OnceLock::new();
+/// Its first bytes, unless an earlier constructor has patched them. A thread of the program may be unable to read the page map.
+static UNPATCHED_CODE: OnceLock<[u8; 16]> = OnceLock::new();
 
 /// Looks the functions up, before the program's own code.
 pub fn begin() {
-    let _ = FIRST_MADVISE.set(function(libc::RTLD_DEFAULT, c"madvise"));
+    let first = *FIRST_MADVISE.get_or_init(|| function(libc::RTLD_DEFAULT, c"madvise"));
+    if !may_be_patched(first) {
+        let _ = UNPATCHED_CODE.set(code_of(first));
+    }
     let (mmap, munmap) = (next_function(c"mmap"), next_function(c"munmap"));
     let _ = NEXT.set(Functions { mmap, munmap, mremap: next_function(c"mremap"), madvise: next_function(c"madvise") });
 }
@@ -65,7 +70,12 @@ pub fn would_bypass_hooks() -> bool {
 
 /// Whether a hook may replace this library's exported functions, and so miss its own calls of `mremap`.
 pub fn may_replace_exports() -> bool {
-    FIRST_MADVISE.get().is_none_or(|first| threads::as_ours(|| may_be_patched(*first)))
+    FIRST_MADVISE.get().is_none_or(|first| UNPATCHED_CODE.get() != Some(&code_of(*first)))
+}
+
+fn code_of(function: Madvise) -> [u8; 16] {
+    // SAFETY: code is readable, and more follows every function. A hook may be writing it.
+    unsafe { (function as *const [u8; 16]).read_volatile() }
 }
 
 /// A patch makes the function's page a private copy of the file's.
