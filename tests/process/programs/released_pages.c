@@ -57,6 +57,8 @@ int main(int count, char **words) {
         return puts("the hooks do not work"), 1;
     char *ballast = memset(malloc(96 * MIB), 1, 96 * MIB);
     free(pinned(malloc(40 * MIB))), check("free");
+    char *volatile grown = realloc(pinned(malloc(40 * MIB)), 400 * MIB);
+    check("realloc"), free(grown);
     /* Long enough for a background thread to purge it. */
     free(pinned(malloc(MIB))), sleep(3), check("free while idle");
     munmap(mapped(MAP_PRIVATE), MIB), check("munmap");

@@ -49,4 +49,4 @@ def test_registration_cache_sees_each_release(hooks, may_serve_faults, first):
     """If the C library is loaded `first`, as with MPICH, the hooks patch Weft's functions instead."""
     links = f"{first} -lopen-pal -lucm -lucs"
     lines = compare("openmpi", "released_pages.c", 1, hooks, links=links, may_serve_faults=may_serve_faults)
-    assert lines.count(": current") == 6
+    assert lines.count(": current") == 7
