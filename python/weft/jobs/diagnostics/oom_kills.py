@@ -107,7 +107,8 @@ class OomWatch:
             holders.append((sum(small), f"{len(small)} processes", SMALL_PROCESSES))
         size_bytes, holder, cause = max(holders, default=(0, "", ""))
         if size_bytes > _ORDINARY_BYTES:
-            return f"Shortly before, {holder} had {format_size(size_bytes)} that could not be paged: {cause}. {self._remedy}"
+            size = format_size(size_bytes)
+            return f"Shortly before, {holder} had {size} that could not be paged: {cause}. {self._remedy}"
         if refusal := self._refusal():
             return f"Its pages could not be evicted: {refusal}"
         resident = format_size(sum(sample.use.private_bytes for sample in samples))

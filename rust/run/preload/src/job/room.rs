@@ -5,8 +5,8 @@ use std::time::Duration;
 use weft_run_protocol::{DECLINED, Request};
 use weft_sys::clock;
 
-use crate::interpose::mapping_calls::access;
 use crate::job::state::{Access, Process, job};
+use crate::runtime::threads;
 
 /// A call waits at most this long for evictions, which then continue beside it.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +38,8 @@ fn await_room(bytes: impl Fn(&Process) -> u64, mut is_lasting: bool) {
         process.active_membership().is_none() || !job().is_owner() || job().call(request) != DECLINED
     };
     let mut began = None;
-    while access(Access::shared).is_some_and(|access| !access.process(&mut is_free))
+    while !threads::is_ours()
+        && Access::shared().is_some_and(|access| !access.process(&mut is_free))
         && clock::since(*began.get_or_insert_with(clock::now)) < TIMEOUT
     {
         // The C library's function is a cancellation point.
