@@ -59,7 +59,7 @@ def test_readme_quotes_figures_as_they_are() -> None:
     text = (ROOT / "README.md").read_text().partition("\n## Performance\n")[2].partition("\n## ")[0]
     quoted = set(re.findall(r"(\d+\.\d+)x", text))
     assert quoted, "README no longer quotes the headline figures"
-    means = {cell for name, cell in figures.items() if name.startswith("geometric mean, ")}
+    means = set(re.findall(r"\d+\.\d+", "".join(re.findall(r"\| geometric mean .*", BENCHMARKS.read_text()))))
     assert quoted <= means, "README's figures are not the geometric means of docs/reference/benchmarks.md"
 
 
