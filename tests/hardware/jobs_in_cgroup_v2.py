@@ -65,7 +65,7 @@ def main() -> None:
     check_disk_alone()
     with lenders(600) as environment:
         for limit in ("memory.max", "memory.high"):
-            check_default_size(finish(Cgroup(f"lone-{limit}", limit, environment).start("a", FILL, "180"), 0))
+            check_default_size(finish(Cgroup(f"lone-{limit}", limit, environment).start("a", FILL, "230"), 0))
 
         together = Cgroup("together", "memory.max", environment)
         for job in [together.start("a", FILL, "140") for _ in range(2)]:
