@@ -14,7 +14,7 @@ pd, pl, pa = map(pytest.importorskip, ("pandas", "polars", "pyarrow"))
 @pytest.mark.parametrize(
     ("value", "old", "new"),
     [
-        (pl.DataFrame({"a": [1, 2]}).sort("a"), ["plain", "a"], ["plain", "b"]),
+        (pl.DataFrame({"a": [1, 2]}).sort("a"), ["plain", {"a": False}], ["plain", {"b": False}]),
         (pd.DataFrame({0: [1, 2]}), ["pandas.RangeIndex", 0, 2], ["pandas.RangeIndex", 0, 3]),
     ],
     ids=["missing column", "longer index"],
