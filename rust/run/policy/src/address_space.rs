@@ -35,6 +35,8 @@ pub struct Block {
     pub stored: u64,
     /// The job's count of evicted pages when it was evicted; `None` once a page has arrived since.
     pub(crate) evicted_at: Option<NonZeroU64>,
+    /// The job's time when it was last known to be in use.
+    pub(crate) used_at: u64,
     /// Whether most of its evicted pages had not returned by then.
     pub(crate) was_sparse: bool,
     pub(crate) returns: Returns,

@@ -1,7 +1,7 @@
 //! Estimates how many pages a job would fetch with more memory, by running the eviction policy again with a larger limit.
 //!
-//! A *shadow* sees only the pages that arrive in the job, and no reads of resident ones. So it errs low where the larger job would
-//! evict a page that this one has kept. It also charges nothing for the pages that a child inherits. `docs/reference/benchmarks.md`
+//! A *shadow* sees only the pages that arrive in the job, and the resident ones that an ascending scan has passed. So it errs low
+//! where the larger job would evict another page that this one has kept. It also charges nothing for the pages that a child inherits. `docs/reference/benchmarks.md`
 //! has the error.
 
 use std::collections::BTreeMap;

@@ -69,6 +69,7 @@ impl Job {
     /// Records that pages were installed. If it `keeps_slots`, their next eviction needs no write unless they change.
     pub fn installed(&mut self, id: SpaceId, pages: Pages, keeps_slots: bool) {
         let now = self.pressure();
+        self.infer_scanned_blocks(id, pages);
         let returns = self.space_mut(id).note_arrival(pages, now);
         self.adopt(id, pages, 0);
         self.update(id, pages.block, |block, slots| {

@@ -58,11 +58,6 @@ impl Job {
         }
     }
 
-    fn touch_shadows(&mut self, id: SpaceId, pages: Pages) {
-        let room = self.budget.limit.saturating_sub(self.budget.storage + self.budget.reserve());
-        self.shadows.iter_mut().for_each(|shadow| shadow.touch(id, pages, room));
-    }
-
     /// Records that no other process maps these pages any more.
     pub fn unshare(&mut self, id: SpaceId, pages: Pages) {
         let pages @ Pages { bits: 1.., .. } = pages.and(self.space(id).block(pages.block).shared) else { return };

@@ -1,5 +1,6 @@
 //! The one owner of a job's budget, page tables and evicted content.
 
+mod estimates;
 mod eviction;
 mod faults;
 mod mappings;
@@ -109,11 +110,6 @@ impl Job {
     /// How many pages were ever evicted.
     pub fn evictions(&self) -> u64 {
         self.evictions
-    }
-
-    /// The pages that it would have fetched with a quarter more memory, and with a half more.
-    pub fn estimates(&self) -> [u64; 2] {
-        self.shadows.each_ref().map(|shadow| shadow.fetched)
     }
 
     /// What counts against the limit.

@@ -114,13 +114,17 @@ fn uniform_reads() {
 }
 
 #[test]
-fn estimates_for_uniform_reads_are_close_to_replays_with_more_memory() {
-    let [now, quarter, half] = [4, 5, 6].map(|quarters| {
-        let mut replay = Replay::new(LIMIT * quarters / 4);
-        (0..PAGES).chain((0..200_000).map(|step| random(step, 0) % PAGES)).for_each(|page| replay.touch(page));
-        replay
-    });
-    for (estimate, real) in now.job.estimates().into_iter().zip([quarter.fetched.pages, half.fetched.pages]) {
-        assert!(estimate.abs_diff(real) * 10 <= 3 * real, "{estimate} estimated, {real} fetched");
+fn estimates_are_close_to_replays_with_more_memory() {
+    let loops: Vec<_> = (0..6 * PAGES).map(|step| step % PAGES).collect();
+    let uniform: Vec<_> = (0..200_000).map(|step| random(step, 0) % PAGES).collect();
+    for trace in [loops, uniform] {
+        let [now, quarter, half] = [4, 5, 6].map(|quarters| {
+            let mut replay = Replay::new(LIMIT * quarters / 4);
+            (0..PAGES).chain(trace.iter().copied()).for_each(|page| replay.touch(page));
+            replay
+        });
+        for (estimate, real) in now.job.estimates().into_iter().zip([quarter.fetched.pages, half.fetched.pages]) {
+            assert!(estimate.abs_diff(real) * 10 <= 3 * real, "{estimate} estimated, {real} fetched");
+        }
     }
 }
