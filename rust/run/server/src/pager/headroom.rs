@@ -55,6 +55,7 @@ impl Pager {
         self.choose_budget();
         self.start_paging_if_due(0);
         let is_counted = self.job.phase() == Phase::Native || !self.job.space(id).registered.is_empty();
-        range == 0 || self.storage.is_full() || is_counted && !self.job.is_over_budget()
+        let is_hopeless = self.storage.is_full() || !self.processes[&id].can_evict();
+        range == 0 || is_hopeless || is_counted && !self.job.is_over_budget()
     }
 }
