@@ -27,7 +27,7 @@ def test_budget_has_a_floor() -> None:
 
 
 def test_budget_follows_the_cgroup_and_is_stable_during_eviction() -> None:
-    assert budget_mib(held=800, available=8) == budget_mib(held=760, available=48) == 776
+    assert budget_mib(held=800, available=8) == budget_mib(held=760, available=48) == 760
     assert budget_mib(held=760, available=200) == 800
 
 
@@ -40,7 +40,7 @@ def test_small_changes_are_ignored(current: int, planned: int, result: int) -> N
 
 
 @pytest.mark.parametrize(
-    ("may_grow", "expected"), [(True, [[(800, 968)], [], [(786, 786)]]), (False, [[], [], [(786, 786)]])]
+    ("may_grow", "expected"), [(True, [[(800, 968)], [], [(770, 786)]]), (False, [[], [], [(770, 770)]])]
 )
 def test_lone_job_may_get_the_rest_of_its_cgroup(monkeypatch, may_grow, expected):
     monkeypatch.setattr("weft.jobs.supervision.budget_keeper.measure_memory", lambda: memory)
@@ -59,7 +59,7 @@ def test_growth_leaves_room_for_much_mapped_code():
     assert [plan_growth(800 * MIB, mapped * MIB, memory) // MIB for mapped in (0, 32, 132)] == [968, 968, 918]
 
 
-@pytest.mark.parametrize(("available", "expected"), [(900, [850, 950, 1150, 900, 800]), (128, [850, 896, 800])])
+@pytest.mark.parametrize(("available", "expected"), [(900, [850, 950, 1150, 900, 800]), (128, [850, 880, 800])])
 def test_job_without_remote_memory_gets_space_as_its_pages_return(monkeypatch, available, expected):
     memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=available * MIB)
     monkeypatch.setattr("weft.jobs.supervision.budget_keeper.measure_memory", lambda: memory)

@@ -14,7 +14,9 @@ _FLOOR_PART: Final = 8
 # The margin holds the program's file pages, and what it allocates before the next measurement.
 _MARGIN_BYTES_MIN: Final = 16 * MIB
 _MARGIN_BYTES_MAX: Final = 512 * MIB
-_MARGIN_PART: Final = 64
+_MARGIN_PART: Final = 32
+# Beyond --local, the pager itself keeps room for bursts.
+_GROWN_MARGIN_PART: Final = 64
 # So many mapped file pages fit in the margin. About half of the others are in use too.
 _MAPPED_BYTES_IN_MARGIN: Final = 32 * MIB
 # The smallest change stays well below the margin.
@@ -25,14 +27,14 @@ _RAISING_STEPS: Final = 3
 _OVERFLOW_TIMES_MAX: Final = 3
 
 
-def spare_bytes(memory: MachineMemory) -> int:
+def spare_bytes(memory: MachineMemory, margin_part: int = _MARGIN_PART) -> int:
     """What the cgroup or machine has available beyond its margin. Negative if it is about to run out."""
-    return memory.available_bytes - min(_MARGIN_BYTES_MIN + memory.total_bytes // _MARGIN_PART, _MARGIN_BYTES_MAX)
+    return memory.available_bytes - min(_MARGIN_BYTES_MIN + memory.total_bytes // margin_part, _MARGIN_BYTES_MAX)
 
 
 def plan_growth(held_bytes: int, mapped_bytes: int, memory: MachineMemory) -> int:
     """The budget of a job that may fill its cgroup, which also caches `mapped_bytes` of code and other mapped files."""
-    return held_bytes + spare_bytes(memory) - max(0, mapped_bytes - _MAPPED_BYTES_IN_MARGIN) // 2
+    return held_bytes + spare_bytes(memory, _GROWN_MARGIN_PART) - max(0, mapped_bytes - _MAPPED_BYTES_IN_MARGIN) // 2
 
 
 def plan_budget(local_bytes: int, unpaged_bytes: int, held_bytes: int, memory: MachineMemory) -> int:
