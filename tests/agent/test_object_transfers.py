@@ -33,6 +33,7 @@ from weft.dataplane.object_messages import (
 )
 from weft.dataplane.object_store_client import STAGING_IDLE_MS
 from weft.model.constants import TRANSFER_MS_BASE
+from weft.model.errors import NotSupported
 from weft.model.object import BLOCK_BYTES, ObjectHash
 
 CONTENT = b"some bytes on their way"
@@ -351,8 +352,10 @@ def test_read_finds_damage_in_its_block(server: TransferServer) -> None:
     assert server.corrupt == [BLOCKS_HASH]
 
 
-def test_staged_chunk_has_one_digest_unless_blocks_are_accepted(server: TransferServer) -> None:
+def test_peer_without_block_digests_is_asked_to_upgrade(server: TransferServer) -> None:
     server.ask(Put(object_hash=BLOCKS_HASH, content=BLOCKS))
     slot = server.ask(Fetch(object_hash=BLOCKS_HASH, errand=1))
-    stages = [Stage(transfer_id=slot.transfer_id, index=0, by_blocks=by_blocks) for by_blocks in (False, True)]
-    assert [server.ask(one).digest for one in stages] == [bytes.fromhex(BLOCKS_HASH), block_digests(memoryview(BLOCKS))]
+    new, old = (server.ask(Stage(transfer_id=slot.transfer_id, index=0, by_blocks=it)) for it in (True, False))
+    assert new.digest == block_digests(memoryview(BLOCKS))
+    assert code_of(old) == NotSupported.code
+    assert server.corrupt == []

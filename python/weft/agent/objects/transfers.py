@@ -8,7 +8,6 @@ This file uses no threads and no network: requests and answers are values, and c
 is handled by one thread at a time, and several transfers concurrently.
 """
 
-import hashlib
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -41,8 +40,9 @@ from weft.dataplane.object_messages import (
 )
 from weft.dataplane.object_store_client import STAGING_IDLE_MS
 from weft.model.constants import TRANSFER_MS_BASE
-from weft.model.errors import BadFrame, Busy, ObjectCorrupt, ObjectNotFound, UnknownHandle, WeftError
+from weft.model.errors import BadFrame, Busy, NotSupported, ObjectCorrupt, ObjectNotFound, UnknownHandle, WeftError
 from weft.model.object import BLOCK_BYTES, CHUNK_BYTES, ObjectHash, block_count, chunk_count, chunk_size
+from weft.model.version import VERSION
 
 STAGING_WAITING_MAX: Final = 256
 """Requests that may wait for a free slot. None waits longer than a transfer may take."""
@@ -273,7 +273,10 @@ class Transfers[ReplyTo]:
         chunk = transfer.chunk(index)
         digest = self._read(transfer.object_hash, index * CHUNK_BYTES, chunk)
         if not request.by_blocks and len(digest) > DIGEST_BYTES:
-            digest = hashlib.sha256(chunk).digest()
+            raise NotSupported(
+                f"this node runs Weft {VERSION}, and has stored the object in a format that programs and nodes of "
+                "0.5.0 cannot verify; upgrade the one that requests it"
+            )
         transfer.slot.load(chunk)
         return Staged(size_bytes=len(chunk), digest=digest)
 
