@@ -59,8 +59,9 @@ def test_readme_quotes_figures_as_they_are() -> None:
     text = (ROOT / "README.md").read_text().partition("\n## Performance\n")[2].partition("\n## ")[0]
     quoted = set(re.findall(r"(\d+\.\d+)x", text))
     assert quoted, "README no longer quotes the headline figures"
-    means = set(re.findall(r"\d+\.\d+", "".join(re.findall(r"\| geometric mean .*", BENCHMARKS.read_text()))))
-    assert quoted <= means, "README's figures are not the geometric means of docs/reference/benchmarks.md"
+    in_one_cgroup = BENCHMARKS.read_text().partition("\n| Program | cgroup ")[2].partition("\n\n")[0]
+    means = set(re.findall(r"\d+\.\d+", in_one_cgroup.partition("| geometric mean ")[2]))
+    assert quoted == means, "README's figures are not the geometric means of docs/reference/benchmarks.md"
 
 
 def test_readme_quotes_single_jobs_as_they_are() -> None:
