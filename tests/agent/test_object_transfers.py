@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.agent.incoming import leftovers_in
 from weft.agent.objects.staging import Staging
 from weft.agent.objects.store import RealDisk, Store
 from weft.agent.objects.transfers import STAGING_WAITING_MAX, Transfers
@@ -274,7 +275,7 @@ def test_silent_peer_loses_its_transfer(server: TransferServer) -> None:
     server.now_ms += 1
     server.transfers.expire()
     assert server.transfers.count == 0
-    assert list((server.store.directory / "incoming").glob("*.*")) == []
+    assert leftovers_in(server.store.directory) == []
     assert code_of(server.ask(Commit(transfer_id=slot.transfer_id))) == "unknown_handle"
 
 
@@ -310,7 +311,7 @@ def test_closing_ends_all_transfers(server: TransferServer) -> None:
     server.offer()
     server.transfers.close()
     assert server.transfers.count == 0
-    assert list((server.store.directory / "incoming").glob("*.*")) == []
+    assert leftovers_in(server.store.directory) == []
 
 
 BLOCKS = bytes(range(251)) * 800

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.agent.incoming import leftovers_in
 from weft.agent.objects.store import RealDisk, Store
 from weft.dataplane.object_digests import block_digests
 from weft.model.errors import (
@@ -246,7 +247,7 @@ def test_disk_error_leaves_no_partial_object(tmp_path: Path, error_number: int, 
         store.check(before)
         store.close()
         again = Store(directory, spare_bytes=0)
-        assert list((directory / "incoming").glob("*.*")) == []
+        assert leftovers_in(directory) == []
         for one in again.hashes():
             again.check(one)
         # The disk works again.

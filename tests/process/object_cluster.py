@@ -12,6 +12,7 @@ from pathlib import Path
 
 import weft
 from harness.waiting import wait_until
+from tests.agent.incoming import leftovers_in
 from weft.cli.demo.crew import Child, Crew
 from weft.config.cluster_variables import OWN_SETTINGS
 from weft.ledger.core.silent_nodes import NODE_LOST_MS
@@ -84,7 +85,7 @@ class ObjectCluster:
         A node may be asked to copy an object that a program is just putting there; the later of the two replaces the
         other.
         """
-        incoming = [path for name in self.nodes for path in (self.store_of(name) / "incoming").glob("*.*")]
+        incoming = [path for name in self.nodes for path in leftovers_in(self.store_of(name))]
         return self.holders(object_hash) == sorted(self.nodes) and not incoming
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from harness.waiting import wait_until
+from tests.agent.incoming import leftovers_in
 from tests.process.disks import MIB, mount, small_disk
 from tests.process.object_cluster import ObjectCluster, object_cluster
 from weft.agent.objects.store import STORE_SPARE_BYTES
@@ -58,7 +59,7 @@ def test_full_disk_is_no_target_and_serves_reads(disk: Path) -> None:
             cluster.cluster.put(bytes(MIB), replicas=1)
 
         assert cluster.cluster.get(kept) == b"kept"
-        assert list((disk / "store" / "incoming").glob("*.*")) == []
+        assert leftovers_in(disk / "store") == []
         filler.unlink()
         (short,) = [one.hash for one in cluster.cluster.ask(cluster.cluster.coordinator.objects(absent=True)).objects]
         wait_until(lambda: targets(cluster, short) == ["a"])

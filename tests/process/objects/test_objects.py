@@ -20,6 +20,7 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
+from tests.agent.incoming import leftovers_in
 from tests.process.object_cluster import DEADLINE_S, OFFLINE_MS, ObjectCluster, object_cluster, sha256_of
 from weft.dataplane.object_digests import block_digests
 from weft.model.errors import BadArgument, ObjectNotFound, ObjectNotStored, ObjectUnavailable, StoreFull
@@ -170,7 +171,7 @@ def test_put_survives_node_failure() -> None:
             assert sha256_of(cluster.file_of(name, object_hash)) == object_hash
         # A restarted node deletes partial uploads.
         cluster.start(dead)
-        assert list((cluster.store_of(dead) / "incoming").glob("*.*")) == []
+        assert leftovers_in(cluster.store_of(dead)) == []
 
 
 def test_put_fails_without_majority() -> None:
@@ -269,7 +270,7 @@ def test_full_store_rejects_put() -> None:
         assert re.search("is on 0 of 2 nodes: a: it has [0-9]+ bytes free", str(refused.value))
         assert StoreFull.code == "STORE_FULL"
         assert cluster.cluster.get(kept) == content_of(1, 700_000)
-        assert [list((cluster.store_of(name) / "incoming").glob("*.*")) for name in "ab"] == [[], []]
+        assert [leftovers_in(cluster.store_of(name)) for name in "ab"] == [[], []]
 
 
 def test_file_that_changes_during_put_is_not_blamed_on_nodes(two_nodes: ObjectCluster, tmp_path: Path) -> None:
