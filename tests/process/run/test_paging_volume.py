@@ -37,11 +37,22 @@ def test_full_cgroup_makes_room_for_what_is_not_paged(pool, in_cgroup, tmp_path,
     assert not any("OOM-killed" in line for line in said)
 
 
-def test_growing_block_is_not_fetched(pool, tmp_path):
+def count_pages(pool, local, *command):
+    """How many pages the job has fetched, and how many it has evicted."""
     pool.lend("large", 512)
-    said = "\n".join(finish(start(pool, "-v --local 32MiB", build("reallocations", tmp_path), "grow")))
-    fetched, evicted = (re.search(rf"([\d,]+) {words}", said)[1] for words in ("evicted ones", "pages were evicted"))
-    assert int(fetched.replace(",", "")) < 8 * 256 < 64 * 256 < int(evicted.replace(",", "")) < 128 * 256
+    said = "\n".join(finish(start(pool, f"-v --local {local}", *command)))
+    counts = (re.search(rf"([\d,]+) {words}", said)[1] for words in ("evicted ones", "pages were evicted"))
+    return [int(count.replace(",", "")) for count in counts]
+
+
+def test_growing_block_is_not_fetched(pool, tmp_path):
+    fetched, evicted = count_pages(pool, "32MiB", build("reallocations", tmp_path), "grow")
+    assert fetched < 8 * 256 < 64 * 256 < evicted < 128 * 256
+
+
+def test_oldest_mappings_are_evicted_first_when_paging_starts(pool, tmp_path):
+    fetched, evicted = count_pages(pool, "96MiB", build("old_mappings", tmp_path))
+    assert fetched < 256 < 8 * 256 < evicted
 
 
 @pytest.mark.parametrize("hidden", [WITHOUT_PRIVILEGES, "after-6.1", ""], ids=["gate", "copying", "privileged"])

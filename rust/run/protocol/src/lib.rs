@@ -17,4 +17,4 @@ mod messages;
 pub use connection::Connection;
 pub use latch::Latch;
 pub use mailbox::{BLOCK_BYTES, ControlArea, Mailbox, ROUND_BLOCKS};
-pub use messages::{DECLINED, Method, Order, Outcome, Report, Request, Token, tokens_of};
+pub use messages::{Content, DECLINED, Method, Order, Outcome, Report, Request, Token, tokens_of};

@@ -93,6 +93,17 @@ pub enum Order {
 /// The response to a request that must wait for the eviction thread. The request may be repeated.
 pub const DECLINED: u64 = u64::MAX;
 
+/// What a range may hold when paging starts. The kernel does not tell the age of pages, so their addresses must.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Content {
+    /// It has never been writable.
+    Empty,
+    /// A heap, which grows upwards.
+    OldestBelow,
+    /// Mappings that the kernel has placed, each below the ones before.
+    OldestAbove,
+}
+
 /// From a thread of the program to the pager, which responds with a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Request {
@@ -104,8 +115,8 @@ pub enum Request {
     MakeRoom { bytes: u64, is_lasting: bool },
     /// The announced fork has happened, or has failed.
     Forked,
-    /// Page an older mapping, which may have content unless it `is_empty`. A series of these ends with one that `is_last`.
-    Adopt { start: u64, end: u64, is_empty: bool, is_last: bool },
+    /// Page an older mapping, whose content is evicted after that of the one before. A series of these ends with one that `is_last`.
+    Adopt { start: u64, end: u64, content: Content, is_last: bool },
     /// What the kernel does not report about a range: whether it is read-only, and has `MADV_WIPEONFORK`.
     Describe { start: u64, end: u64, is_read_only: bool, is_wiped: bool },
     /// How many bytes of the process are evicted?

@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, send, socketpair};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use weft_run_protocol::{Connection, Method, Order, Outcome, ROUND_BLOCKS, Report, Request};
+use weft_run_protocol::{Connection, Content, Method, Order, Outcome, ROUND_BLOCKS, Report, Request};
 
 fn fuzz_messages<T: Debug + DeserializeOwned + PartialEq + Serialize>(messages: &[T]) {
     let pair = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None);
@@ -47,6 +47,6 @@ fn fuzz_orders() {
 fn fuzz_requests() {
     fuzz_messages(&[
         Request::Reserve { bytes: 1 << 30 },
-        Request::Adopt { start: 1 << 40, end: 1 << 41, is_empty: false, is_last: true },
+        Request::Adopt { start: 1 << 40, end: 1 << 41, content: Content::OldestAbove, is_last: true },
     ]);
 }

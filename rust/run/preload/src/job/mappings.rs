@@ -55,7 +55,7 @@ impl Mappings {
     }
 
     /// Their parts in a range.
-    pub fn within(&self, range: Range<u64>) -> impl Iterator<Item = (Range<u64>, Flags)> {
+    pub fn within(&self, range: Range<u64>) -> impl DoubleEndedIterator<Item = (Range<u64>, Flags)> {
         let parts = self.flags.overlapping(range.clone());
         let parts = parts.map(move |(each, flags)| (each.start.max(range.start)..each.end.min(range.end), *flags));
         parts.filter(|(part, _)| !part.is_empty())
@@ -66,7 +66,7 @@ impl Mappings {
         self.flags.gaps(range).collect()
     }
 
-    pub fn all(&self) -> impl Iterator<Item = (Range<u64>, Flags)> {
+    pub fn all(&self) -> impl DoubleEndedIterator<Item = (Range<u64>, Flags)> {
         self.within(0..u64::MAX)
     }
 

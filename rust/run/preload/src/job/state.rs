@@ -7,12 +7,13 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
-use weft_run_protocol::{ControlArea, Mailbox, ROUND_BLOCKS, Request, Token};
+use weft_run_protocol::{Content, ControlArea, Mailbox, ROUND_BLOCKS, Request, Token};
 use weft_sys::call_pins;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::PAGE_BYTES;
 
 use super::mappings::{Flags, Mappings};
+use crate::interpose::program_heap;
 use crate::runtime::barrier::{Barrier, Guard};
 use crate::runtime::threads::{self, Stack, Thread};
 use crate::runtime::{obstacles, own_mappings};
@@ -217,10 +218,13 @@ impl Process {
     pub fn start_paging(&mut self) {
         if matches!(self.phase, Phase::Native { .. }) {
             call_pins::watch(self.mappings.all().map(|(range, _)| range));
-            let mut mappings = self.mappings.all().peekable();
-            while let Some((Range { start, end }, flags)) = mappings.next() {
-                let is_last = mappings.peek().is_none();
-                job().call(Request::Adopt { start, end, is_empty: !flags.may_have_content, is_last });
+            let is_heap = |(range, _): &(Range<u64>, Flags)| program_heap::has(range.start as *const u8);
+            let heap = self.mappings.all().filter(is_heap).map(|it| (it, Content::OldestBelow));
+            let others = self.mappings.all().rev().filter(|it| !is_heap(it)).map(|it| (it, Content::OldestAbove));
+            let mut oldest_first = heap.chain(others).peekable();
+            while let Some(((Range { start, end }, flags), content)) = oldest_first.next() {
+                let content = if flags.may_have_content { content } else { Content::Empty };
+                job().call(Request::Adopt { start, end, content, is_last: oldest_first.peek().is_none() });
             }
             self.phase = Phase::Registered;
             self.mappings.all().for_each(|(range, flags)| self.describe(&range, Flags::default(), flags));

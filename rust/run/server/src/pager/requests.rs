@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Block, Event, Phase, SpaceId};
-use weft_run_protocol::{DECLINED, Method, Order, Request};
+use weft_run_protocol::{Content, DECLINED, Method, Order, Request};
 use weft_sys::clock;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
@@ -42,8 +42,8 @@ impl Pager {
                 self.unborn_of(id).for_each(|child| child.is_forked = true);
                 0
             }
-            Request::Adopt { start, end, is_empty, is_last } => {
-                self.adopt(id, start / PAGE_BYTES..end / PAGE_BYTES, is_empty, is_last);
+            Request::Adopt { start, end, content, is_last } => {
+                self.adopt(id, start / PAGE_BYTES..end / PAGE_BYTES, content, is_last);
                 0
             }
             Request::Describe { start, end, is_read_only, is_wiped } => {
@@ -85,23 +85,27 @@ impl Pager {
     }
 
     /// Registers a range and records its resident pages. After a raw `munmap`, other kinds of memory may be mapped there.
-    fn adopt(&mut self, id: SpaceId, range: Range<u64>, is_empty: bool, is_last: bool) {
+    fn adopt(&mut self, id: SpaceId, range: Range<u64>, content: Content, is_last: bool) {
         let process = self.process(id);
         let all = || std::iter::once(0..u64::MAX).collect();
         let read = || process.procfs.as_ref().map(|procfs| procfs.anonymous_mappings().unwrap_or_else(all));
         let mappings = process.mappings.take().or_else(read).unwrap_or_default();
         let overlapping = &mappings[mappings.partition_point(|mapping| mapping.end <= range.start)..];
+        let mut present = Vec::new();
         for mapping in overlapping.iter().take_while(|mapping| mapping.start < range.end) {
             let part = mapping.start.max(range.start)..mapping.end.min(range.end);
             if self.register(id, part.clone()).is_ok()
-                && !is_empty
+                && content != Content::Empty
                 && let Some(procfs) = &self.processes[&id].procfs
             {
-                for pages in procfs.present(part).unwrap_or_default() {
-                    self.job.adopt(id, pages, procfs.pagemap.shared(pages.base()).unwrap_or(0));
-                }
+                let found = procfs.present(part).unwrap_or_default().into_iter();
+                present.extend(found.map(|pages| (pages, procfs.pagemap.shared(pages.base()).unwrap_or(0))));
             }
         }
+        if content == Content::OldestAbove {
+            present.reverse();
+        }
+        present.into_iter().for_each(|(pages, shared)| self.job.adopt(id, pages, shared));
         self.process(id).mappings = (!is_last).then_some(mappings);
     }
 
