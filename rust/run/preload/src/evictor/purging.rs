@@ -7,7 +7,8 @@ use std::time::Duration;
 use crate::runtime::releasing_calls;
 use crate::runtime::threads::{Promise, Stack, Thread};
 
-const PERIOD: Duration = Duration::from_secs(1);
+/// Freed memory can stay for two periods longer than the heap keeps it, and live pages are evicted in its place.
+const PERIOD: Duration = Duration::from_millis(200);
 
 /// A thread apart from the eviction thread, because it waits for locks of the heap, whose holders may wait for an
 /// eviction.
