@@ -8,9 +8,9 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import weft.dataplane
 from benches.rounds import beside
 from weft.dataplane.endpoint import Advert, Endpoint, Peer
+from weft.dataplane.lender import Lender
 from weft.model.attachment import Mode, Right
 from weft.model.grant import Grant, grant_key, mint
 from weft.model.ids import ClusterId, Generation, RegionId
@@ -52,7 +52,7 @@ def congestion() -> str | None:
 
 def main() -> None:
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    server = weft.dataplane.Lender.listen(
+    server = Lender.listen(
         host="127.0.0.1",
         port_first=0,
         port_last=0,

@@ -17,7 +17,7 @@ from tests.availability.lab import Lab, live
 from weft.agent.objects import service
 from weft.api.client.encryption import PROBE
 from weft.api.client.http import AsyncHttpxHttp
-from weft.dataplane import Message
+from weft.dataplane.lender import Message
 from weft.model.errors import Disconnected, WeftError
 from weft.runtime import periodic, restarting
 from weft.runtime.http import HttpxHttp

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft.config import read_availability_policy
+from weft.config.availability import read_availability_policy
 from weft.model.availability import Acknowledgement, AvailabilityPolicy, ReconcilePolicy, Thresholds
 from weft.model.errors import Misconfigured
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft.config import CommitteeSettings, read_committee_settings
+from weft.config.committee import CommitteeSettings, read_committee_settings
 from weft.model.errors import Misconfigured
 
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from weft.config import CelestiaSettings, MockSettings, read_layer_settings, unused_settings
+from weft.config import unused_settings
+from weft.config.layers import CelestiaSettings, MockSettings, read_layer_settings
 from weft.model.celestia_namespace import derive_namespace, parse_namespace
 from weft.model.errors import Misconfigured
 

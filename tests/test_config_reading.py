@@ -22,7 +22,7 @@ from weft.config import (
 from weft.config import credentials as credentials_module
 from weft.config.chain import read_chain
 from weft.config.values import count_of
-from weft.dataplane import make_authority
+from weft.dataplane.tls import make_authority
 from weft.model.errors import Misconfigured
 
 

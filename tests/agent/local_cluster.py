@@ -29,7 +29,9 @@ from weft.api.client.http import AsyncHttpxHttp
 from weft.api.client.interfaces import Request, Response
 from weft.api.client.system_clock import AsyncSystemClock
 from weft.coordinator.app import Coordinator
-from weft.dataplane import PeerDistance, RdmaRecord, RegisteredEndpoint, TransportReport
+from weft.dataplane.peer_transports import PeerDistance, TransportReport
+from weft.dataplane.rdma import RdmaRecord
+from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.ledger.journal import MemoryJournal
 from weft.model.cache import CacheCounts
 from weft.model.errors import Disconnected, NoMemory, TimedOut, Unreachable

@@ -7,7 +7,7 @@ import pytest
 
 from weft.agent.certificate_watch import CertificateWatch
 from weft.config import TlsSettings
-from weft.dataplane import issue_certificate, leave_tls, make_authority, prepare_tls
+from weft.dataplane.tls import issue_certificate, leave_tls, make_authority, prepare_tls
 
 NOW_S = int(time.time())
 

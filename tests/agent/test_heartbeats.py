@@ -10,7 +10,7 @@ from tests.agent.local_cluster import MIB, FakeMemory, LocalCluster, local_clust
 from weft.agent.load import Load
 from weft.api.client.interfaces import Request
 from weft.api.heartbeat import PEERS_REPORTED_MAX
-from weft.dataplane import PeerDistance, TransportReport
+from weft.dataplane.peer_transports import PeerDistance, TransportReport
 
 LOAD = Load(cpu_free=0.5, ram_free_mb=1_024.0, io_pressure=0.25)
 

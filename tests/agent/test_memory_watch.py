@@ -9,7 +9,7 @@ from tests.agent.local_cluster import MIB, LocalCluster, wait_for_value
 from weft.agent.memory_offer import MemoryReading
 from weft.agent.memory_watch import MachineMeter, read_battery
 from weft.api.client.system_clock import AsyncSystemClock
-from weft.client import ClusterInfo
+from weft.api.cluster import ClusterInfo
 
 BUSY = MemoryReading(total_bytes=800 * MIB, available_bytes=10 * MIB)
 

@@ -31,7 +31,8 @@ from weft.api.client.system_clock import AsyncSystemClock
 from weft.api.cluster import ClusterDestroyedBody
 from weft.api.heartbeat import BeatBody, BeatReply
 from weft.coordinator.writer.writer import internal_cause
-from weft.dataplane import PeerDistance, RdmaRecord
+from weft.dataplane.peer_transports import PeerDistance
+from weft.dataplane.rdma import RdmaRecord
 from weft.model.commands import FoundCluster
 from weft.model.endpoint import parse_gid
 from weft.model.errors import CapacityExceeded, ClusterNotFound, IncarnationRetired, RegionNotReady, Unreachable

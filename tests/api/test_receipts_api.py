@@ -12,7 +12,8 @@ from tests.api.test_availability_api import COMMITMENT, HELLO, with_layers
 from tests.api_client import ApiClient
 from tests.coordinator.committees import Committees
 from tests.core.test_receipts import committee
-from weft.client import AsyncClient, ReceiptsOverview
+from weft.api.overview import ReceiptsOverview
+from weft.client import AsyncClient
 from weft.coordinator.handlers.receipts import OVERVIEW_RECEIPTS_MAX
 from weft.coordinator.writer.writer import internal_cause
 from weft.model.errors import ReceiptNotFound

@@ -19,7 +19,8 @@ from typing import Any, Final
 from tests.chaos.history import History, batches_of, by_position
 from tests.chaos.ledger_cluster import LedgerCluster
 from tests.chaos.workload import Workload
-from weft.config import read_coordinator_settings, read_layer_settings
+from weft.config import read_coordinator_settings
+from weft.config.layers import read_layer_settings
 from weft.coordinator.writer.journal_backend import REPLAY_BATCHES_MAX
 from weft.ledger.availability.layers_from_settings import open_layers
 from weft.ledger.journal import open_shared_journal

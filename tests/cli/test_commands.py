@@ -18,7 +18,7 @@ from weft.cli.doctor.userfaultfd import check_userfaultfd
 from weft.cli.failure import show_warning
 from weft.cli.join import instructions
 from weft.cli.output import console, new_table
-from weft.client import connect as connect_to
+from weft.client.cluster import connect as connect_to
 from weft.model.errors import ClusterNotFound
 
 UNREACHABLE = "http://127.0.0.1:9"

@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from weft.cli.__main__ import weft
 from weft.cli.join import instructions
 from weft.client.connection.security import configure_tls
-from weft.dataplane import leave_tls, tls_names
+from weft.dataplane.tls import leave_tls, tls_names
 from weft.model.errors import Misconfigured
 
 

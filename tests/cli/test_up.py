@@ -17,9 +17,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from weft import config
+from weft.api.nodes import NodeMemoryInfo
 from weft.cli.__main__ import weft
 from weft.cli.up_messages import describe
-from weft.client import NodeMemoryInfo
 from weft.machine import background, earlier_cluster, joining, leaving, lock
 from weft.machine.lock import LOCK_FILE, RunningLock, running_node, running_pid
 from weft.machine.starting import start_in_background

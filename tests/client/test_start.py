@@ -6,7 +6,7 @@ import sys
 import pytest
 
 
-@pytest.mark.parametrize("module", ["weft.client", "weft.cli.run", "weft.cli.status"])
+@pytest.mark.parametrize("module", ["weft.client.cluster", "weft.cli.run", "weft.cli.status"])
 def test_asyncio_is_not_imported(module):
     program = f"import sys, {module}; print('asyncio' in sys.modules)"
     assert (

@@ -12,7 +12,7 @@ from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.availability.lab import KEY, Lab
 from tests.availability.stages import NAMESPACE, NODE_SECRET, OTHER_NAMESPACE, CelestiaStage, SystemClock, SystemRandom
 from tests.coordinator.test_shipping_checkpoint import COUNT, fill_and_lose_machine
-from weft.config import CelestiaSettings, LayerSettings, MockSettings
+from weft.config.layers import CelestiaSettings, LayerSettings, MockSettings
 from weft.coordinator.recovery.rebuild import restore_from_layers
 from weft.ledger.availability.cursors import Cursors
 from weft.ledger.availability.layer import Layer

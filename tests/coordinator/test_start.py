@@ -18,7 +18,7 @@ PROGRAM = """
 import os, sys
 import weft.coordinator.__main__
 from pathlib import Path
-from weft.config import read_layer_settings
+from weft.config.layers import read_layer_settings
 from weft.ledger.availability.layers_from_settings import open_layers
 from weft.model.keyring import Keyring
 from weft.ledger.publisher_key import PublisherKey

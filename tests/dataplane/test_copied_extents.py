@@ -5,7 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from weft.dataplane import Lender, RegionMemory, RegisteredEndpoint
+from weft.dataplane import RegionMemory
+from weft.dataplane.lender import Lender
+from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.model.attachment import Mode, Right
 from weft.model.grant import Grant, grant_key, mint
 from weft.model.ids import ClusterId, Generation, RegionId

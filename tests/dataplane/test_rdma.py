@@ -5,7 +5,8 @@ import sys
 
 import pytest
 
-from weft.dataplane import Lender, prepare_rdma, report_rdma
+from weft.dataplane.lender import Lender
+from weft.dataplane.rdma import prepare_rdma, report_rdma
 from weft.model.errors import NotSupported
 
 
@@ -42,7 +43,7 @@ def test_lender_without_rdma_publishes_nothing() -> None:
 
 LOOKING_AND_CONNECTING = """
 import threading
-from weft.dataplane import prepare_rdma
+from weft.dataplane.rdma import prepare_rdma
 from weft.dataplane.endpoint import Endpoint
 
 def work():

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from weft.dataplane import Lender
 from weft.dataplane.endpoint import Advert, Endpoint, Peer
+from weft.dataplane.lender import Lender
 from weft.model.errors import ExtentLost, ReadOnly
 
 CLUSTER_ID = b"a test's id 0016"

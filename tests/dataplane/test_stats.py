@@ -1,6 +1,6 @@
 """Fault statistics of the native core as a Python structure."""
 
-from weft.dataplane import FaultStats
+from weft.dataplane.stats import FaultStats
 
 
 def test_unknown_numbers_become_counters() -> None:

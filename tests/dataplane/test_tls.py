@@ -12,8 +12,8 @@ from harness.gpu.driver import Driver, GpuArray
 from weft import _native
 from weft.client.connection.security import configure_tls
 from weft.coordinator.tls_context import server_context
-from weft.dataplane import issue_certificate, leave_tls, make_authority, prepare_tls, tls_names
 from weft.dataplane.endpoint import Endpoint
+from weft.dataplane.tls import issue_certificate, leave_tls, make_authority, prepare_tls, tls_names
 from weft.model.errors import BadArgument, CertificateRefused, Misconfigured, NotSupported, TlsMismatch
 
 SECRET = b"a test's secret"

@@ -25,6 +25,8 @@ from tests.house.references import (
 )
 from weft import config
 from weft.config import Profile
+from weft.config.availability import read_availability_policy
+from weft.config.layers import read_layer_settings
 from weft.coordinator.limits import limits_of
 
 LAYERS = {
@@ -100,8 +102,8 @@ def test_defaults_of_variables_are_right(tmp_path: Path) -> None:
                 profile=replace(settings.profile, **dict.fromkeys(optional)),
             ),
             limits_of(settings),
-            config.read_availability_policy(env),
-            config.read_layer_settings({**env, **({} if "USE_MOCK_DA" in changed else {"USE_MOCK_DA": "false"})}),
+            read_availability_policy(env),
+            read_layer_settings({**env, **({} if "USE_MOCK_DA" in changed else {"USE_MOCK_DA": "false"})}),
             config.rdma_choice(env),
         ]
 

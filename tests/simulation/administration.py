@@ -26,7 +26,8 @@ from tests.simulation.administered_machine import AdministeredMachine
 from weft import config
 from weft.api.client.interfaces import Request, Response
 from weft.cli.status import read_status
-from weft.client import Client, Cluster
+from weft.client import Client
+from weft.client.cluster import Cluster
 from weft.config.machine_key import KEY_FILE, read_machine_key
 from weft.ledger.core.access import keys_of
 from weft.machine.rotation.phases import Rotator, plan_rotation, settled_status

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from weft.config import TlsSettings
-from weft.dataplane import renew_tls
+from weft.dataplane.tls import renew_tls
 from weft.model.errors import Misconfigured
 
 LOOK_S: Final = 60.0

@@ -51,7 +51,7 @@ from weft.api.heartbeat import (
 )
 from weft.api.nodes import StatsBody
 from weft.config import join_address
-from weft.dataplane import TransportReport
+from weft.dataplane.peer_transports import TransportReport
 from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.errors import WeftError

@@ -15,7 +15,7 @@ from weft.api.cluster import ClusterInfo
 from weft.api.engine_nodes import CapabilitiesBody, GpuBody, RegistrationBody
 from weft.api.heartbeat import BeatBody, Observations
 from weft.api.nodes import NodeBody
-from weft.dataplane import RdmaRecord
+from weft.dataplane.rdma import RdmaRecord
 from weft.model.errors import ClusterExists, ClusterNotFound, NodeExists, NotFound
 from weft.model.ids import Incarnation, format_incarnation
 

@@ -19,17 +19,11 @@ from weft import config
 from weft.agent.objects.service import Stock
 from weft.agent.region_traffic import RegionTraffic
 from weft.api.heartbeat import PROTECTIONS
-from weft.dataplane import (
-    Lender,
-    PeerDistance,
-    RdmaRecord,
-    RegisteredEndpoint,
-    TransportReport,
-    prepare_rdma,
-)
-from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
+from weft.dataplane.lender import Lender
+from weft.dataplane.peer_transports import PeerDistance, TransportReport
+from weft.dataplane.rdma import OFF, RDMA_CHECK_MS, RdmaRecord, prepare_rdma
 from weft.dataplane.tls import uses_tls
-from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
+from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS, RegisteredEndpoint
 from weft.model.cache import CacheCounts
 from weft.model.errors import NotSupported
 from weft.model.followers import ExtentKey, Followers

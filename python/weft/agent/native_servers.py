@@ -18,7 +18,8 @@ from weft.agent.settings import NodeSettings
 from weft.client.connection.local_nodes import mark_local_node
 from weft.client.connection.security import rdma_choice
 from weft.config.credentials import NO_DATA_DIRECTORY
-from weft.dataplane import Lender, RdmaRecord, prepare_rdma
+from weft.dataplane.lender import Lender
+from weft.dataplane.rdma import RdmaRecord, prepare_rdma
 from weft.model.errors import Misconfigured, NotSupported, WeftError
 from weft.runtime.presence import Presence
 from weft.runtime.system_clock import SystemClock

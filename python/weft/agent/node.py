@@ -37,7 +37,7 @@ from weft.api.client.flow import Flow
 from weft.api.client.interfaces import AsyncClock, AsyncHttp, Rng
 from weft.client.connection.announced_address import ADDRESS_CHECK_MS
 from weft.config import join_address
-from weft.dataplane import RdmaRecord
+from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
 from weft.model.constants import DRAIN_MS_MAX, WAIT_MS_MAX
 from weft.model.errors import (

@@ -28,7 +28,8 @@ from weft.agent.extent_plan import SavedHoldings
 from weft.agent.memory_server import Memory, NativeMemory
 from weft.agent.native_servers import NativeServers, Remark
 from weft.agent.settings import NodeSettings
-from weft.dataplane import Lender, RdmaRecord
+from weft.dataplane.lender import Lender
+from weft.dataplane.rdma import RdmaRecord
 from weft.model.errors import Failed, WeftError
 from weft.model.ids import Incarnation
 from weft.runtime.local_channel import LocalChannel, accept_own_user, listen_locally

@@ -5,7 +5,7 @@ from rich.table import Table
 
 from weft.cli.connection import json_option, with_cluster
 from weft.cli.output import console, print_json
-from weft.client import Cluster
+from weft.client.cluster import Cluster
 from weft.client.transfer_benchmark import measure_transfers
 from weft.model.sizes import format_size
 

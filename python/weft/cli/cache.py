@@ -5,10 +5,12 @@ from collections.abc import Sequence
 import click
 from rich.table import Table
 
+from weft.api.caches import CacheSummary
 from weft.cli.connection import json_option, with_client, with_cluster
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
-from weft.client import CacheSummary, Client, Cluster
+from weft.client import Client
+from weft.client.cluster import Cluster
 from weft.model.sizes import format_size, parse_size
 from weft.model.wording import format_count
 

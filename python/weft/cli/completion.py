@@ -10,7 +10,7 @@ from typing import Any, Final
 import click
 from click.shell_completion import CompletionItem
 
-from weft.client import Cluster, connect
+from weft.client.cluster import Cluster, connect
 from weft.model.errors import WeftError
 
 Source = Callable[[Cluster, str], Iterable[str]]

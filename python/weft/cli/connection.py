@@ -10,8 +10,9 @@ import click
 from click.exceptions import Exit
 
 from weft.cli.failure import failures_as_sentences
-from weft.client import Client, Cluster
-from weft.client import connect as connect_to
+from weft.client import Client
+from weft.client.cluster import Cluster
+from weft.client.cluster import connect as connect_to
 from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.model.errors import ClusterNotFound, NodeNotFound
 from weft.model.region import REGION_REPLICAS_MAX

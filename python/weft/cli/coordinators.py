@@ -4,7 +4,9 @@ from contextlib import suppress
 
 from weft import config
 from weft.api.cluster import HealthBody
-from weft.client import Client, Cluster, OverviewPart
+from weft.api.overview import OverviewPart
+from weft.client import Client
+from weft.client.cluster import Cluster
 from weft.model.errors import WeftError
 
 _TIMEOUT_S = 1.0

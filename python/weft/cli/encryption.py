@@ -16,7 +16,7 @@ from weft.api.client.http import SyncHttpxHttp
 from weft.cli.connection import end_without_nodes, with_cluster
 from weft.cli.coordinators import writer_url
 from weft.cli.protection import describe_protection
-from weft.client import Cluster
+from weft.client.cluster import Cluster
 from weft.client.connection.command_timeout import TIMEOUT_S
 from weft.config.encryption import restored_on_failure
 from weft.runtime.command_failed import CommandFailed

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 import click
 import msgspec
 
+from weft.api.events import EventInfo, encode_event
 from weft.cli.clean_text import echo_json
 from weft.cli.connection import json_option, with_client
-from weft.client import Client, EventInfo, encode_event
+from weft.client import Client
 from weft.model.errors import ClusterNotFound, PositionCompacted
 
 

@@ -15,7 +15,7 @@ from weft import config
 from weft.cli.connection import with_cluster
 from weft.cli.coordinators import writer_url
 from weft.cli.up_messages import invitation_lines, tls_lines
-from weft.client import Cluster
+from weft.client.cluster import Cluster
 from weft.config.credentials import SECRET_SOCKET
 from weft.dataplane.own_address import own_address
 from weft.model.constants import COORDINATOR_PORT

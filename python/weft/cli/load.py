@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import click
 
 from weft.cli.connection import named_replicas_option, with_cluster
-from weft.client import Cluster
+from weft.client.cluster import Cluster
 from weft.client.objects.file_target import own_descriptor
 from weft.model.errors import BadArgument, RegionExists, WeftError
 from weft.model.sizes import format_size

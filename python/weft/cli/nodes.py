@@ -10,11 +10,12 @@ from msgspec import Struct
 from rich.table import Table
 
 from weft import config
+from weft.api.nodes import NodeMemoryInfo
 from weft.api.secret import SecretStatus
 from weft.cli.connection import json_option, with_client
 from weft.cli.output import console, format_age, new_table, print_json
 from weft.cli.state_words import node_state
-from weft.client import Client, NodeMemoryInfo
+from weft.client import Client
 from weft.machine.rotation.machines import machines_of, title
 from weft.model.errors import WeftError
 from weft.model.sizes import format_size

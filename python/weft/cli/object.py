@@ -10,11 +10,12 @@ import click
 import msgspec
 from rich.table import Table
 
+from weft.api.objects import ObjectInfo, ObjectList
 from weft.cli.connection import json_option, with_cluster
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
-from weft.client import Cluster, ObjectInfo, ObjectList
+from weft.client.cluster import Cluster
 from weft.client.objects.file_target import Write, own_descriptor, stream_into_path, stream_to_standard_output
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import format_size, parse_size

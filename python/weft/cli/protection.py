@@ -4,7 +4,8 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from weft.client import ClusterInfo, EndpointInfo
+from weft.api.cluster import ClusterInfo
+from weft.api.endpoints import EndpointInfo
 from weft.dataplane.encryption import is_encrypting
 from weft.model.wording import name_some
 

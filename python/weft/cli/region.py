@@ -6,11 +6,12 @@ from contextlib import nullcontext
 import click
 from rich.table import Table
 
+from weft.api.regions import AttachmentInfo, ExtentInfo, RegionInfo
 from weft.cli.connection import end_without_nodes, json_option, named_replicas_option, with_cluster
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
 from weft.cli.state_words import region_state, region_title
-from weft.client import AttachmentInfo, Cluster, ExtentInfo, RegionInfo
+from weft.client.cluster import Cluster
 from weft.client.regions.deletion import fence_deleted
 from weft.model.errors import RegionInUse
 from weft.model.sizes import format_size

@@ -11,8 +11,9 @@ from weft import config
 from weft.cli.connection import named_replicas_option, with_cluster
 from weft.cli.paths import FilePath
 from weft.cli.region import region
-from weft.client import Cluster, Region
+from weft.client.cluster import Cluster
 from weft.client.objects.file_target import Write, own_descriptor, stream_into_path
+from weft.client.regions.region import Region
 from weft.client.regions.unmapped_attachment import attach_unmapped
 from weft.model.array import ArrayDescription
 from weft.model.sizes import format_size

@@ -4,7 +4,9 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from weft.client import ClusterInfo, FailedJob, MemberBody, NodeOverview, RegionInfo
+from weft.api.cluster import ClusterInfo, MemberBody
+from weft.api.overview import FailedJob, NodeOverview
+from weft.api.regions import RegionInfo
 from weft.model.sizes import format_size
 
 _WORDS: Final = {"active": "online", "leaving": "draining", "failed": "offline"}

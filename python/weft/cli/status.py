@@ -9,8 +9,12 @@ from click.exceptions import Exit
 from msgspec import UNSET, Struct, UnsetType
 from rich.table import Table
 
+from weft.api.caches import CacheSummary
 from weft.api.chain import ChainStatus
-from weft.api.overview import CoordinatorOverview
+from weft.api.cluster import ClusterInfo, PeerInfo
+from weft.api.endpoints import EndpointInfo
+from weft.api.overview import CoordinatorOverview, EngineOverview, FailedJob, OverviewPart, UserOverview
+from weft.api.regions import RegionInfo, RegionList
 from weft.cli.cache import cache_table
 from weft.cli.chain_status import describe_margin, member_table, member_troubles
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
@@ -26,19 +30,7 @@ from weft.cli.state_words import (
     region_title,
     troubles,
 )
-from weft.client import (
-    CacheSummary,
-    Cluster,
-    ClusterInfo,
-    EndpointInfo,
-    EngineOverview,
-    FailedJob,
-    OverviewPart,
-    PeerInfo,
-    RegionInfo,
-    RegionList,
-    UserOverview,
-)
+from weft.client.cluster import Cluster
 from weft.config import join_address
 from weft.dataplane.transport_selection import format_transport
 from weft.model.errors import ChainNotFound, ClusterNotFound, Failed, Unavailable

@@ -9,7 +9,7 @@ import click
 from weft.cli.failure import failures_as_sentences
 from weft.cli.paths import FilePath
 from weft.config.secret_files import FILE_BYTES_MAX
-from weft.dataplane import issue_certificate, make_authority
+from weft.dataplane.tls import issue_certificate, make_authority
 from weft.model.errors import BadArgument
 from weft.model.escaping import quote_word
 from weft.model.ids import parse_node_id

@@ -12,13 +12,8 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from weft.cli.connection import json_option, with_client
-from weft.cli.keyboard import keyboard
-from weft.cli.output import console, print_json
-from weft.cli.state_words import failed_job_words, headline, lending_words
-from weft.client import (
-    CacheSummary,
-    Client,
+from weft.api.caches import CacheSummary
+from weft.api.overview import (
     ClusterOverview,
     JobOverview,
     LogLine,
@@ -27,6 +22,11 @@ from weft.client import (
     ReceiptsOverview,
     RegionOverview,
 )
+from weft.cli.connection import json_option, with_client
+from weft.cli.keyboard import keyboard
+from weft.cli.output import console, print_json
+from weft.cli.state_words import failed_job_words, headline, lending_words
+from weft.client import Client
 from weft.client.connection.command_timeout import TIMEOUT_S
 from weft.jobs.diagnostics.stalls import STALLED_PART_MIN
 from weft.model.errors import WeftError

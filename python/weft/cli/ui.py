@@ -8,7 +8,7 @@ from weft import config
 from weft.api.client.coordinator_api import CoordinatorApi
 from weft.cli.connection import with_cluster
 from weft.cli.coordinators import writer_url
-from weft.client import Cluster
+from weft.client.cluster import Cluster
 from weft.dataplane.own_address import own_address
 from weft.model.errors import Unauthorized, WeftError
 from weft.model.grant import read_only_token

@@ -12,7 +12,7 @@ from msgspec import structs
 
 from weft import config
 from weft.cli.coordinators import role_at, writer_url
-from weft.client import connect as connect_to
+from weft.client.cluster import connect as connect_to
 from weft.config.machine_key import public_machine_key
 from weft.config.used_journals import last_used_shared_journal
 from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address

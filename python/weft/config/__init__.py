@@ -19,7 +19,6 @@ from weft.config.addresses import (
     split_address,
 )
 from weft.config.announcement import Announcement, is_discovery_on, read_announcement, write_announcement
-from weft.config.availability import read_availability_policy
 from weft.config.client import (
     coordinator_url,
     coordinator_urls,
@@ -28,7 +27,6 @@ from weft.config.client import (
     rdma_choice,
     replicas_of_new_data,
 )
-from weft.config.committee import CommitteeSettings, read_committee_settings
 from weft.config.coordinator import (
     HEARTBEAT_S,
     RUNTIME_DIR,
@@ -68,15 +66,6 @@ from weft.config.join_text import (
 )
 from weft.config.keyring_file import SECRET_FILE, keyring_path, locked_directory, read_keyring, update_keyring
 from weft.config.known_coordinators import known_coordinators, store_coordinators, with_known_coordinators
-from weft.config.layers import (
-    CelestiaSettings,
-    EmergencySettings,
-    LayerSettings,
-    MockSettings,
-    QuorumSettings,
-    ValidatorSettings,
-    read_layer_settings,
-)
 from weft.config.machine import (
     MachineSettings,
     node_name,
@@ -94,4 +83,3 @@ from weft.config.tls import TlsSettings, is_tls_set, read_tls
 from weft.config.trusted_authorities import read_authorities
 from weft.config.unmounted_disk import check_disk, ends_with_container
 from weft.config.values import choice_of, count_of, is_set
-from weft.config.witness import WitnessSettings, read_witness_settings

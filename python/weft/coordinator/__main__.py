@@ -29,19 +29,18 @@ from msgspec.structs import replace
 
 from weft.api.server.server import HttpServer, bind
 from weft.config import (
-    CelestiaSettings,
     CoordinatorSettings,
     check_tokens,
     join_address,
     own_names,
     read_authorities,
-    read_availability_policy,
-    read_committee_settings,
     read_coordinator_settings,
-    read_layer_settings,
     unused_settings,
 )
+from weft.config.availability import read_availability_policy
+from weft.config.committee import read_committee_settings
 from weft.config.credentials import is_secret_quoted
+from weft.config.layers import CelestiaSettings, read_layer_settings
 from weft.config.machine_key import open_machine_key
 from weft.coordinator.app import Coordinator
 from weft.coordinator.chain.directory import adopt_chain, open_member

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from weft import config
-from weft.client import connect
+from weft.client.cluster import connect
 from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import report_machine

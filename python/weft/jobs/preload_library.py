@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from weft import config
-from weft.client import connect
+from weft.client.cluster import connect
 from weft.dataplane import measure_memory
 from weft.jobs import program
 from weft.jobs.diagnostics.heap_limits import dask_overrides

@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import click
 
 from weft import config
-from weft.client import connect as connect_to
+from weft.client.cluster import connect as connect_to
 from weft.dataplane.own_address import own_addresses
 from weft.model.errors import WeftError
 from weft.runtime.command_failed import CommandFailed

@@ -17,7 +17,7 @@ import click
 from msgspec import Struct, structs
 
 from weft import config
-from weft.client import connect as connect_to
+from weft.client.cluster import connect as connect_to
 from weft.config.addresses import check_host
 from weft.config.chain import is_member
 from weft.config.machine import parse_node_name

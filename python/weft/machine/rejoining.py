@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from weft import config
-from weft.client import connect
+from weft.client.cluster import connect
 from weft.config.machine_key import public_machine_key
 from weft.machine.joining import check_invitation
 from weft.machine.lock import running_node

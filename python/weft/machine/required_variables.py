@@ -13,6 +13,7 @@ import click
 
 from weft import config
 from weft.config.chain import is_member
+from weft.config.layers import read_layer_settings
 from weft.config.used_journals import last_used_shared_journal
 from weft.model.errors import Misconfigured
 from weft.model.journal_address import JournalKind, parse_journal
@@ -43,7 +44,7 @@ def check_existing_cluster(env: Mapping[str, str], directory: Path, flag: str, *
             f"{directory} has no cluster settings, so this would create a new one; if they are on another disk, mount "
             f"it first, and if Weft runs as another user, run this as that user; otherwise run `weft up` without {flag}"
         )
-    if settings.coordinator is not None or is_service or config.read_layer_settings(env).primary is not None:
+    if settings.coordinator is not None or is_service or read_layer_settings(env).primary is not None:
         return
     check_required_variables(env, directory)
     if is_member(env, directory):

@@ -12,7 +12,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from weft.agent.objects.service import Stock
-from weft.dataplane import PeerDistance, RdmaRecord, RegisteredEndpoint, TransportReport
+from weft.dataplane.peer_transports import PeerDistance, TransportReport
+from weft.dataplane.rdma import RdmaRecord
+from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.model.cache import CacheCounts
 from weft.model.errors import Busy, Closed, ExtentLost, NoMemory, StaleGeneration, Unreachable
 from weft.model.followers import ExtentKey, Followers

@@ -10,7 +10,7 @@ import weft
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S
 from weft.cli.demo.cluster import wait_for_committee
-from weft.config import read_layer_settings
+from weft.config.layers import read_layer_settings
 from weft.coordinator.committee.messages import Post
 from weft.ledger.availability.layers_from_settings import _celestia
 from weft.ledger.journal import SqliteJournal

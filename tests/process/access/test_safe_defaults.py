@@ -22,6 +22,7 @@ from tests.process.conftest import DEADLINE_S
 from tests.process.releases import package_of
 from weft import config
 from weft.config.encryption import restored_on_failure
+from weft.config.witness import read_witness_settings
 from weft.coordinator.exposure import check_credentials
 from weft.model.grant import http_token
 from weft.runtime.local_user import is_own_user
@@ -115,9 +116,9 @@ def test_new_cluster_for_other_machines_refuses_a_short_credential(tmp_path, var
 
 def test_witness_for_other_machines_refuses_a_short_token(tmp_path):
     env, flags = {"WEFT_TOKENS": f"{'t' * 16},a"}, {"port": 0, "directory": str(tmp_path), "name": "w"}
-    config.read_witness_settings(env, host="127.0.0.1", **flags)
+    read_witness_settings(env, host="127.0.0.1", **flags)
     with pytest.raises(weft.errors.Misconfigured, match="fewer than 16"):
-        config.read_witness_settings(env, host="0.0.0.0", **flags)
+        read_witness_settings(env, host="0.0.0.0", **flags)
 
 
 def test_new_chain_refuses_a_short_token(tmp_path):

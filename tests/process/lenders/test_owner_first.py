@@ -16,8 +16,8 @@ import pytest
 import weft
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
+from weft.api.cluster import MemberBody
 from weft.cli.demo.cluster import DemoNode
-from weft.client import MemberBody
 from weft.jobs.swap.control_group import ControlGroup, new_group
 from weft.model.errors import NotSupported
 
@@ -39,7 +39,7 @@ input()
 TWO_EXTENTS = """
 import sys
 from pathlib import Path
-from weft.dataplane import Lender
+from weft.dataplane.lender import Lender
 from weft.model.errors import NoMemory
 names = {"cluster_id": bytes(16), "secret": b"a secret", "name": "lender", "incarnation": 1}
 with Lender.listen(host="127.0.0.1", port_first=0, port_last=0, **names) as lender:

@@ -6,8 +6,8 @@ import secrets
 import sys
 
 import weft
-from weft.dataplane import report_rdma
 from weft.dataplane.endpoint import Endpoint
+from weft.dataplane.rdma import report_rdma
 
 logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="log %(name)s %(message)s")
 

@@ -18,8 +18,9 @@ from weft.agent.objects.plan import COPIES_AT_ONCE_MAX, ReplicaFinding, WantedCo
 from weft.agent.objects.staging import STAGING_SLOTS_MAX, Staging
 from weft.agent.objects.store import Store
 from weft.agent.objects.transfers import Transfers
-from weft.dataplane import Lender, Message, retry_transfer
+from weft.dataplane.lender import Lender, Message
 from weft.dataplane.object_messages import TOPIC, Answer, decode_request, encode, refusal
+from weft.dataplane.object_store_client import retry_transfer
 from weft.model.errors import Busy, Closed, ObjectCorrupt, ObjectNotFound, PeerInternal, WeftError
 from weft.model.ids import NodeId
 from weft.model.object import ObjectHash, chunk_count

@@ -10,7 +10,7 @@ from typing import Final
 from rich.console import Console
 
 from weft.cli.demo.crew import Crew, describe_status
-from weft.client import Cluster, connect
+from weft.client.cluster import Cluster, connect
 from weft.config.cluster_variables import COORDINATOR
 from weft.runtime.command_failed import CommandFailed
 

@@ -8,8 +8,9 @@ from types import MappingProxyType
 
 from msgspec import Struct
 
+from weft.api.receipts import CommitteeInfo
 from weft.cli.demo.crew import Child, Crew
-from weft.client import Client, CommitteeInfo
+from weft.client import Client
 from weft.model.errors import CommitteeNotFound
 from weft.runtime.command_failed import CommandFailed
 

@@ -18,9 +18,9 @@ from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
 from weft.cli.demo.linux import SmallLinux
 from weft.cli.guest.options import find_guest_obstacle
-from weft.client import connect
+from weft.client.cluster import connect
 from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
-from weft.dataplane import leave_tls
+from weft.dataplane.tls import leave_tls
 from weft.model.sizes import format_size
 from weft.runtime.command_failed import CommandFailed
 

@@ -13,8 +13,9 @@ import msgspec
 from msgspec import Struct
 
 from weft.cli.demo.corpus import BLOCK_BYTES, Fingerprint, fingerprint
-from weft.client import Region, connect
-from weft.dataplane import FaultStats
+from weft.client.cluster import connect
+from weft.client.regions.region import Region
+from weft.dataplane.stats import FaultStats
 
 PAGE_BYTES = 4096
 # Pages read at random: enough for a meaningful p99, and done in a second or two on one core.

@@ -13,10 +13,11 @@ import click
 import msgspec
 from rich.console import Console
 
+from weft.api.receipts import CommitteeInfo
 from weft.cli.demo.cluster import wait_for_committee
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
-from weft.client import Client, CommitteeInfo
+from weft.client import Client
 from weft.config.cluster_variables import OWN_SETTINGS
 from weft.model.errors import ReceiptPending
 from weft.model.grant import http_token

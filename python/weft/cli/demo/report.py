@@ -8,7 +8,7 @@ from rich.table import Table
 
 from weft.cli.demo.corpus import Fingerprint
 from weft.cli.demo.reader import Pass, Reading
-from weft.dataplane import FaultStats
+from weft.dataplane.stats import FaultStats
 
 # The byte histogram has sixteen columns of sixteen byte values each.
 _BARS = 16

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec import Struct
 
-from weft.client import connect
+from weft.client.cluster import connect
 from weft.model.attachment import LOCAL_BYTES_MIN
 
 if TYPE_CHECKING:

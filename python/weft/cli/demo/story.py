@@ -19,6 +19,7 @@ import msgspec
 from rich.console import Console
 from rich.progress import Progress
 
+from weft.api.regions import LayoutInfo
 from weft.cli.demo.array_writers import show_array
 from weft.cli.demo.cluster import DemoNode, start_coordinator, start_node
 from weft.cli.demo.corpus import Corpus, fingerprint
@@ -27,9 +28,11 @@ from weft.cli.demo.reader import Reading, ReadSoFar
 from weft.cli.demo.report import progress_bar, show_reading, show_skipped
 from weft.cli.demo.sorter import Step
 from weft.cli.demo.unchanged import REMOTE_BYTES, run_unchanged
-from weft.client import Attachment, Cluster, LayoutInfo, connect
+from weft.client.cluster import Cluster, connect
+from weft.client.regions.attachment import Attachment
 from weft.config.cluster_variables import COORDINATOR, OWN_SETTINGS
-from weft.dataplane import leave_tls, report_machine
+from weft.dataplane import report_machine
+from weft.dataplane.tls import leave_tls
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.constants import PAGE_BYTES
 from weft.model.errors import PageUnavailable

@@ -7,7 +7,7 @@ printed.
 
 import sys
 
-from weft.client import connect
+from weft.client.cluster import connect
 
 
 def main() -> None:

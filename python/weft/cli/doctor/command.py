@@ -27,7 +27,7 @@ from weft.cli.doctor.programs import check_guests, check_programs
 from weft.cli.doctor.userfaultfd import check_userfaultfd
 from weft.cli.output import console, print_json
 from weft.cli.protection import describe_protection
-from weft.client import connect
+from weft.client.cluster import connect
 from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import PORT_FIRST, PORT_LAST

@@ -9,7 +9,7 @@ from weft.cli.connection import json_option, with_cluster
 from weft.cli.failure import failures_as_sentences
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
-from weft.client import Cluster
+from weft.client.cluster import Cluster
 from weft.frontends.guest.control_socket import GuestAnswer, GuestRequest, ask_guest
 from weft.frontends.guest.regions import guest_of, machine_of
 from weft.model.region import GUEST_PREFIX

@@ -13,8 +13,8 @@ from typing import Any
 import click
 
 from weft.cli.failure import failures_as_sentences
-from weft.client import Cluster
-from weft.client import connect as connect_to
+from weft.client.cluster import Cluster
+from weft.client.cluster import connect as connect_to
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import find_guest_kernel_obstacle, measure_memory, report_machine
 from weft.frontends.guest.memory import GUEST_LOCAL_BYTES_MIN

@@ -6,8 +6,8 @@ from weft.api.client.followed_keyring import FollowedKeyring
 from weft.client.connection.security import configure_encryption, configure_tls, rdma_choice, secret_bytes
 from weft.config import clean_native_settings, create_secret, data_directory, find_secret, text_of
 from weft.dataplane import endpoint as dataplane
-from weft.dataplane import prepare_rdma
 from weft.dataplane.connector import Connector
+from weft.dataplane.rdma import prepare_rdma
 from weft.model.errors import Misconfigured
 from weft.runtime.open_files_limit import raise_open_files_limit
 

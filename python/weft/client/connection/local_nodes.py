@@ -15,7 +15,7 @@ from typing import Final
 from msgspec import structs
 
 from weft.config import is_own_address
-from weft.dataplane import RegisteredEndpoint
+from weft.dataplane.transport_selection import RegisteredEndpoint
 
 _PREFIX: Final = "weft-node-"
 _SOCKETS: Final = Path("/proc/net/unix")

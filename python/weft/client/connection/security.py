@@ -4,8 +4,8 @@ import os
 from collections.abc import Mapping
 
 from weft import config
-from weft.dataplane import prepare_tls
 from weft.dataplane.encryption import is_encrypting, require_encryption
+from weft.dataplane.tls import prepare_tls
 from weft.model.errors import BadArgument
 
 

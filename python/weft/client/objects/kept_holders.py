@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from weft.client.connection.session import Session
-from weft.dataplane import Holder, retry_transfer
 from weft.dataplane.connector import Connector
+from weft.dataplane.object_store_client import Holder, retry_transfer
 from weft.model.errors import BadArgument, Disconnected, TimedOut, WeftError
 from weft.model.remedy import MTU_REMEDY
 from weft.runtime import forked_children

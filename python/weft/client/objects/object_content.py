@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO
 
 from weft.client.objects.temporary_files import full_disk_explained, temporary_file
-from weft.dataplane import Sink, Source
 from weft.dataplane.buffers import memory_of
+from weft.dataplane.object_store_client import Sink, Source
 from weft.model.errors import BadArgument
 from weft.model.object import CHUNK_BYTES
 

@@ -47,9 +47,9 @@ from weft.client.objects.object_names import (
     without_scheme,
 )
 from weft.client.objects.object_reader import ObjectReader, StoredFile
-from weft.dataplane import Holder, Sink, Source
 from weft.dataplane.buffers import memory_of
 from weft.dataplane.object_messages import READ_BYTES_MAX
+from weft.dataplane.object_store_client import Holder, Sink, Source
 from weft.model.errors import (
     BadArgument,
     InvalidField,

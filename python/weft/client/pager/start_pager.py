@@ -33,8 +33,10 @@ from weft.client.pager.shared_range import RangeMember, Sharing, SharingChoice, 
 from weft.client.regions import worker_exit
 from weft.client.regions.region_transports import LenderTransports
 from weft.client.regions.undetached_attachments import report_loss
-from weft.dataplane import FaultStats, Lender, PageOwner, Pager, RdmaRecord, Remote, prepare_rdma
-from weft.dataplane.rdma import OFF, RDMA_CHECK_MS, report_rdma
+from weft.dataplane.lender import Lender
+from weft.dataplane.pager import PageOwner, Pager, Remote
+from weft.dataplane.rdma import OFF, RDMA_CHECK_MS, RdmaRecord, prepare_rdma, report_rdma
+from weft.dataplane.stats import FaultStats
 from weft.model.constants import PAGE_BYTES, PORT_FIRST, PORT_LAST
 from weft.model.errors import (
     BadArgument,

@@ -23,7 +23,8 @@ from weft.client.regions.undetached_attachments import (
     finish,
     release_lease,
 )
-from weft.dataplane import FaultStats, RegionMemory
+from weft.dataplane import RegionMemory
+from weft.dataplane.stats import FaultStats
 from weft.model.durations import timeout_in_ms
 from weft.model.errors import BadArgument, WeftError
 from weft.model.sizes import parse_size

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from weft.client.regions.region_transports import Lender
-from weft.dataplane import RdmaRecord
+from weft.dataplane.rdma import RdmaRecord
 
 Extents = Sequence[tuple[int, str, int]]
 """Extents by index, each with a lender and its incarnation."""

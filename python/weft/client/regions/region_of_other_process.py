@@ -25,7 +25,7 @@ from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import Lender
 from weft.client.regions.temporary_regions import with_space
 from weft.client.regions.undetached_attachments import release_lease
-from weft.dataplane import RdmaRecord
+from weft.dataplane.rdma import RdmaRecord
 from weft.model.errors import CapacityExceeded, LenderSilent
 from weft.runtime.periodic import PeriodicTasks
 

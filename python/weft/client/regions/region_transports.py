@@ -9,8 +9,8 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from weft.dataplane import RdmaRecord
 from weft.dataplane.connector import client_record
+from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import Choice, Proximity, RegisteredEndpoint, choose
 

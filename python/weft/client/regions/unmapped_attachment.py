@@ -24,7 +24,8 @@ from weft.client.regions.region import refuse_damaged
 from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
 from weft.client.regions.region_transports import Lender
 from weft.client.regions.undetached_attachments import RELEASE_TIMEOUT_S, release_lease
-from weft.dataplane import RdmaRecord, RegionPages
+from weft.dataplane import RegionPages
+from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.region_errors import name_region, naming_region
 from weft.model.constants import PAGE_BYTES
 from weft.model.errors import WeftError

@@ -30,10 +30,9 @@ from weft.client.connection.announced_address import choose_addresses, find_host
 from weft.client.connection.endpoint import transport_settings
 from weft.client.connection.security import rdma_choice
 from weft.client.connection.session import Session
-from weft.dataplane import RdmaRecord, prepare_rdma
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports, TransportReport
-from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
+from weft.dataplane.rdma import OFF, RDMA_CHECK_MS, RdmaRecord, prepare_rdma
 from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS, RegisteredEndpoint
 from weft.model.constants import ERROR_LENGTH_MAX

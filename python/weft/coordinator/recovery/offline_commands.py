@@ -11,7 +11,8 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 
-from weft.config import CoordinatorSettings, read_layer_settings
+from weft.config import CoordinatorSettings
+from weft.config.layers import read_layer_settings
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.state import JOURNAL
 from weft.coordinator.recovery.catch_up import find_cluster

@@ -7,7 +7,8 @@ from typing import Final
 import msgspec
 
 from weft.client.regions.attachment import Attachment
-from weft.dataplane import FaultStats, GuestContent
+from weft.dataplane import GuestContent
+from weft.dataplane.stats import FaultStats
 from weft.frontends.guest.firecracker_message import VmmMemory
 from weft.frontends.guest.memory_file import MemoryFile
 from weft.model.attachment import LOCAL_BYTES_MIN

@@ -6,7 +6,7 @@ from functools import partial
 
 import click
 
-from weft.client import connect
+from weft.client.cluster import connect
 from weft.client.datasets.dataset import Dataset
 from weft.client.datasets.source_selection import locate
 from weft.client.datasets.url_source import LayeredSource

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from weft.client import JOB_COMMAND_LENGTH_MAX, JobUse
+from weft.api.regions import JOB_COMMAND_LENGTH_MAX, JobUse
 from weft.jobs.diagnostics.refetches import count_refetches
 from weft.jobs.supervision.use import Use
 

@@ -9,7 +9,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from weft.client import Cluster, JobUse
+from weft.api.regions import JobUse
+from weft.client.cluster import Cluster
 from weft.client.regions.region_of_other_process import RemoteRegion, Say
 from weft.jobs.outage_notice import OutageNotice
 from weft.jobs.sizes import Sizes

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from weft.client import Cluster
+from weft.client.cluster import Cluster
 from weft.client.regions.region_of_other_process import RemoteRegion
 from weft.client.regions.temporary_regions import end_abandoned_regions
 from weft.jobs.outage_notice import OutageNotice

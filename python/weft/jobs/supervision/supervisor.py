@@ -15,7 +15,8 @@ import click
 import msgspec
 
 from weft.api.client.type_info import prepared
-from weft.client import Cluster, JobUse
+from weft.api.regions import JobUse
+from weft.client.cluster import Cluster
 from weft.jobs.background import Release
 from weft.jobs.diagnostics.heap_limits import HeapLimits
 from weft.jobs.diagnostics.job_peak import JobPeak

@@ -85,7 +85,7 @@ def remove(setting: Setting) -> None:
 def delete_region(setting: Setting) -> None:
     """Free the lenders' memory. If this fails, the coordinator does it when the region's lease ends."""
     # Takes half a second, and is seldom needed.
-    from weft.client import connect
+    from weft.client.cluster import connect
 
     with contextlib.suppress(WeftError), connect(setting.coordinator, timeout=2.0) as cluster:
         cluster.ask(cluster.coordinator.delete_region(setting.region, force=True))

@@ -15,9 +15,10 @@ import time
 from functools import partial
 from pathlib import Path
 
-from weft.client import connect
-from weft.dataplane import FaultStats, Mount, RegionFile
+from weft.client.cluster import connect
+from weft.dataplane import Mount, RegionFile
 from weft.dataplane.outage import outage_age_s
+from weft.dataplane.stats import FaultStats
 from weft.frontends.mount.errors_and_attributes import Entry
 from weft.jobs.outage_notice import OutageNotice
 from weft.jobs.swap import swap_area

@@ -6,14 +6,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from weft.config import (
-    CelestiaSettings,
-    LayerSettings,
-    MockSettings,
-    QuorumSettings,
-    ValidatorSettings,
-    read_authorities,
-)
+from weft.config import read_authorities
+from weft.config.layers import CelestiaSettings, LayerSettings, MockSettings, QuorumSettings, ValidatorSettings
 from weft.ledger.availability.archive import Archive, archive_of
 from weft.ledger.availability.health_checks import PROBE_MS_MAX
 from weft.ledger.availability.layer import Layer

@@ -19,7 +19,8 @@ import uvloop
 
 from weft.api.server import Gate
 from weft.api.server.server import HttpServer, bind
-from weft.config import WitnessSettings, join_address, own_names, read_witness_settings
+from weft.config import join_address, own_names
+from weft.config.witness import WitnessSettings, read_witness_settings
 from weft.ledger.availability.server.blob_log import BlobLog
 from weft.ledger.availability.server.blob_store import BlobStore
 from weft.ledger.availability.server.key import open_key
