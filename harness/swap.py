@@ -8,7 +8,7 @@ from pathlib import Path
 
 from harness.interrupts import uninterrupted
 from harness.unavailable import Unavailable
-from weft.jobs.swap.launch import find_swap_obstacle
+from weft.jobs.swap.obstacles import find_swap_obstacle
 
 _ZRAM = Path("/sys/class/zram-control")
 _ZSWAP = Path("/sys/module/zswap/parameters")

@@ -12,7 +12,7 @@ from weft.dataplane import report_machine
 from weft.jobs.job_sizes import JobSizes
 from weft.jobs.messages import warn
 from weft.jobs.sizes import Sizes, plan_sizes, plan_sizes_alone
-from weft.jobs.swap.launch import find_swap_obstacle
+from weft.jobs.swap.obstacles import find_swap_obstacle
 from weft.jobs.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
 from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size

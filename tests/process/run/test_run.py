@@ -18,8 +18,8 @@ from tests.process.run.test_job_end import SHORTENED, daemon_in
 from weft.cli.demo.crew import Child
 from weft.config.cluster_variables import COORDINATOR
 from weft.jobs.activity import has_exited
-from weft.jobs.swap.launch import find_swap_obstacle
 from weft.jobs.swap.leftovers import FOLDER
+from weft.jobs.swap.obstacles import find_swap_obstacle
 
 pytestmark = [
     pytest.mark.process,

@@ -7,8 +7,8 @@ import pytest
 
 from tests.process.conftest import DEADLINE_S, Pool
 from weft.dataplane import Mount
-from weft.jobs.swap.launch import find_swap_obstacle
 from weft.jobs.swap.leftovers import FOLDER, alone
+from weft.jobs.swap.obstacles import find_swap_obstacle
 from weft.jobs.swap.swap_file_server import SwapFolder
 
 pytestmark = [

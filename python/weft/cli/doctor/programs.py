@@ -7,7 +7,7 @@ from weft.cli.doctor.finding import Finding, missing, ok
 from weft.cli.guest.options import find_guest_obstacle
 from weft.cli.mount import WITHOUT_MOUNT
 from weft.frontends.mount.obstacles import find_mount_obstacle
-from weft.jobs.swap.launch import find_swap_obstacle
+from weft.jobs.swap.obstacles import find_swap_obstacle
 from weft.jobs.unservable_programs import find_obstacle, needs_gate
 
 _PROGRAM: Final = Path("/bin/sh")
