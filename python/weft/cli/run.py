@@ -20,7 +20,6 @@ from weft.jobs.planning import choose_mode, plan, plan_in_job, region_safe_name
 from weft.jobs.preload_library import run_by_library
 from weft.jobs.sizes import for_swap, without_other_jobs
 from weft.jobs.slurm.description import read_job
-from weft.jobs.swap.launch import run_by_swap
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.runtime.command_failed import CommandFailed
 from weft.runtime.open_files_limit import raise_open_files_limit
@@ -138,4 +137,6 @@ def run(
             raise CommandFailed(
                 f"--remote 0 leaves nothing to swap to, and only the LD_PRELOAD library compresses; {reason}"
             )
+        from weft.jobs.swap.launch import run_by_swap  # Other jobs start sooner without it.
+
         run_by_swap(url, region, command, sizes, outage_timeout, waits_for_all=waits_for_all).exit()

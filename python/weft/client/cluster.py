@@ -22,18 +22,14 @@ from weft.api.cluster import ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointList
 from weft.api.names import NameInfo
 from weft.api.regions import RegionInfo, RegionList
-from weft.client.cache import TIMEOUT_MS, Cache
 from weft.client.connection.given_credentials import hide_secret, hide_token
 from weft.client.connection.pickled_address import Origin, origin_of, url_from
 from weft.client.connection.security import configure_tls, current_secret, secret_bytes
 from weft.client.connection.session import Session
-from weft.client.objects.object_transfers import Objects
-from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.idle_channels import close_idle_channels
 from weft.client.regions.more_replicas import with_replicas
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_space
-from weft.client.transfers.member import Member, join
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.model.durations import milliseconds_of, seconds_of
 from weft.model.errors import BadArgument, InvalidField, RegionNotFound, WeftError
@@ -43,6 +39,7 @@ from weft.model.sizes import parse_size
 from weft.model.url_redaction import redact
 from weft.runtime.open_files_limit import raise_open_files_limit
 
+# Most programs use one kind of data, so the methods for each kind import its modules.
 if TYPE_CHECKING:
     import io
     from collections.abc import Buffer, Callable, Iterator, Mapping
@@ -52,7 +49,11 @@ if TYPE_CHECKING:
     from weft.client.arrays.array import Array
     from weft.client.arrays.opening import ShapeLike
     from weft.client.arrays.staging import Replaces
+    from weft.client.cache import Cache
+    from weft.client.objects.object_transfers import Objects
+    from weft.client.regions.array_link import ArrayLink, RegionKey
     from weft.client.sharing.shared_value import SharedValue
+    from weft.client.transfers.member import Member
 
 
 _DISPLAY_TIMEOUT_S: Final = 2.0
@@ -122,12 +123,16 @@ class Cluster(Session):
     """The holder, token and timeout that the program passed to `connect`."""
 
     @cached_property
-    def objects(self) -> Objects:
+    def objects(self) -> "Objects":
         """The object store API, whose `put` returns details of each upload."""
+        from weft.client.objects.object_transfers import Objects
+
         return Objects(self)
 
     @cached_property
     def _array_link(self) -> "Callable[[RegionKey], ArrayLink]":
+        from weft.client.regions.array_link import LINKS_MAX, ArrayLink
+
         return lru_cache(LINKS_MAX)(partial(ArrayLink, self))
 
     def array(
@@ -378,7 +383,7 @@ class Cluster(Session):
 
         return open_shared(self, name, local, copy=copy, allow_pickle=allow_pickle)
 
-    def join(self, name: str, *, host: str | None = None, port: int = 0) -> Member:
+    def join(self, name: str, *, host: str | None = None, port: int = 0) -> "Member":
         """Register this process as a node, so that peers can find its endpoint by name.
 
         Args:
@@ -394,9 +399,11 @@ class Cluster(Session):
         ...     member.peer("prefill").name
         'prefill'
         """
+        from weft.client.transfers.member import join
+
         return join(self, name, host=host, port=port)
 
-    def cache(self, name: str, size: int | str | None = None, *, timeout: float | None = None) -> Cache:
+    def cache(self, name: str, size: int | str | None = None, *, timeout: float | None = None) -> "Cache":
         """Open a cache, creating it if needed.
 
         Args:
@@ -413,6 +420,8 @@ class Cluster(Session):
         ...     cache.write("answer", b"42", ttl=600), cache.read("answer"), cache.read("question")
         (True, bytearray(b'42'), None)
         """
+        from weft.client.cache import TIMEOUT_MS, Cache
+
         return Cache(self, name, size, milliseconds_of(timeout, TIMEOUT_MS, "timeout"))
 
     def caches(self) -> list[CacheSummary]:

@@ -3,7 +3,6 @@
 import time
 from collections import deque
 from contextlib import suppress
-from statistics import median_low
 from typing import Final
 
 from weft.dataplane.cgroups import Cgroup, find_limiting_cgroups
@@ -36,7 +35,9 @@ class _Pool:
         while self._samples and (not is_smoothed or self._samples[0][0] < now_s - _SMOOTHED_S):
             self._samples.popleft()
         self._samples.append((now_s, largest_local_bytes(usable_bytes)))
-        return median_low(size_bytes for _, size_bytes in self._samples)
+        # The lower median. Importing `statistics` would delay every job.
+        sizes_bytes = sorted(size_bytes for _, size_bytes in self._samples)
+        return sizes_bytes[(len(sizes_bytes) - 1) // 2]
 
 
 class Sharing:
