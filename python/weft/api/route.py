@@ -39,7 +39,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     summary: str
     family: Family = Family.WEFT
     status: int = 200
-    body: type | None = None
+    body: type[msgspec.Struct] | None = None
     query: type | None = None
     reply: type | None = None
     errors: tuple[type[WeftError], ...] = ()

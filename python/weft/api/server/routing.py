@@ -34,7 +34,7 @@ class Bound:
             msgspec.json.Decoder(route.reads or route.body) if decodes else None
         )
         # If a route's body has no required content, a missing body counts as `{}`.
-        self.empty_body: Final = b"" if route.body is None or msgspec.structs.fields(route.body) else b"{}"
+        self.empty_body: Final = b"" if route.body is None or route.body.__struct_fields__ else b"{}"
 
 
 class _Template:
