@@ -150,7 +150,17 @@ def main() -> None:
     if sys.argv[1:2] == ["run"]:
         _run_as_wrapper()
     else:
-        weft(prog_name="weft")
+        _run_command()
+
+
+def _run_command() -> None:
+    """Import the command first, and keep the garbage collector away from its modules, in which it finds nothing."""
+    if len(sys.argv) > 1:
+        gc.disable()
+        weft.get_command(click.Context(weft), sys.argv[1])
+        gc.freeze()
+        gc.enable()
+    weft(prog_name="weft")
 
 
 def _run_as_wrapper() -> None:
@@ -160,7 +170,7 @@ def _run_as_wrapper() -> None:
 
     prepare_wrapper()
     with explaining_system_failures():
-        weft(prog_name="weft")
+        _run_command()
 
 
 def _open_missing_streams() -> None:

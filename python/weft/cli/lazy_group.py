@@ -3,7 +3,6 @@
 The modules of all commands take a quarter of a second to import, which is longer than most commands run.
 """
 
-import gc
 import sys
 from collections.abc import Mapping
 from difflib import get_close_matches
@@ -73,13 +72,10 @@ class LazyGroup(click.Group):
         """The command of this name, imported at first use."""
         if cmd_name not in self.commands and cmd_name in self._modules:
             module, _, attribute = self._modules[cmd_name].partition(":")
-            gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
             try:
                 self.add_command(_with_whole_summaries(getattr(import_module(module), attribute)), cmd_name)
             except CoreMissingError:
                 self.add_command(_needs_core, cmd_name)
-            finally:
-                gc.enable()
         return super().get_command(ctx, cmd_name)
 
     def resolve_command(
