@@ -41,6 +41,10 @@ def pytest_sessionstart() -> None:
     os.environ["no_proxy"] = ",".join(filter(None, (direct, "127.0.0.1", "localhost")))
     # Tests must not talk to the network of this machine. Those of discovery turn it on in networks of their own.
     os.environ["WEFT_DISCOVERY"] = "off"
+    # Each child would compile Weft anew.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    # By default, the idle threads of OpenBLAS spin for 2**28 cycles in each process that imports NumPy.
+    os.environ.setdefault("OPENBLAS_THREAD_TIMEOUT", "4")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
