@@ -5,14 +5,14 @@ from pathlib import Path
 from typing import Final
 
 from weft import config
-from weft.client import connect
+from weft.client.cluster import connect
 from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import report_machine
 from weft.jobs.job_sizes import JobSizes
 from weft.jobs.messages import warn
 from weft.jobs.sizes import Sizes, plan_sizes, plan_sizes_alone
-from weft.jobs.swap.launch import find_swap_obstacle
+from weft.jobs.swap.obstacles import find_swap_obstacle
 from weft.jobs.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
 from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size
