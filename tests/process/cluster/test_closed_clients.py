@@ -1,6 +1,7 @@
-"""What `close` does to the event streams and the later requests of a client."""
+"""What `close` does to the event streams, the descriptors and the later requests of a client."""
 
 import asyncio
+import gc
 import multiprocessing
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -9,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+import weft
+from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, Pool
 from weft.api.client.client import AsyncClient, Client
 from weft.api.client.encryption import PROBE
@@ -77,3 +80,33 @@ def test_requests_after_close_do_not_disconnect_each_other(pool):
     with ThreadPoolExecutor(8) as threads:
         assert set(threads.map(lambda _: http.send(PROBE, DEADLINE_S).status, range(200))) == {200}
     assert not open_sockets() - before
+
+
+def use_objects(cluster):
+    assert cluster.get(cluster.put(b"content", replicas=1)) == b"content"
+
+
+def use_array(cluster):
+    assert cluster.array("kept", (1000,), "i8")[3] == 0
+
+
+def use_cache(cluster):
+    cluster.cache("kept", timeout=DEADLINE_S).write("key", b"content")
+
+
+@pytest.mark.parametrize("use", [use_objects, use_array, use_cache])
+def test_closed_cluster_holds_no_descriptor(own_pool, use):
+    def closed_after_use():
+        with weft.connect(own_pool.url, secret=own_pool.secret) as cluster:
+            use(cluster)
+        return cluster
+
+    def count_descriptors():
+        return len(list(Path("/proc/self/fd").iterdir()))
+
+    own_pool.lend("a")
+    closed = [closed_after_use()]
+    gc.collect()
+    before = count_descriptors()
+    closed += [closed_after_use() for _ in range(10)]
+    wait_until(lambda: count_descriptors() <= before, deadline_s=5, describe_failure=lambda: f"{before} were open")

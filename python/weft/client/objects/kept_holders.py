@@ -44,7 +44,7 @@ class KeptHolders:
         self._period = 0
         self.inherit()
         forked_children.remember(self)
-        session.on_close.append(self.close_idle)
+        session.on_close.append(self._close)
 
     def inherit(self) -> None:
         """Begin without connections. In a forked child, the earlier ones belong to the parent."""
@@ -71,8 +71,8 @@ class KeptHolders:
                 if kept.holder.is_confirmed and not isinstance(error, Disconnected):
                     raise
             self._connector = self._session.connector()
-        connector = self._connector
-        assert connector is not None, "`prepare` was called"
+        # Another thread may have closed the session since `prepare`.
+        connector = self._connector or self._session.connector()
 
         def attempt() -> T:
             holder = Holder(connector.connect(node_id), node_id)
@@ -95,6 +95,11 @@ class KeptHolders:
                 self._timer = None
         for connection in idle:
             connection.holder.close()
+
+    def _close(self) -> None:
+        """Drop the connector too: its endpoint keeps descriptors for as long as anything refers to it."""
+        self.close_idle()
+        self._connector = None
 
     def _take(self, node_id: str) -> _Connection | None:
         with self._lock:
