@@ -41,7 +41,7 @@ def _carry(ends: tuple[int, int], delay_s: float) -> None:
     while True:
         pause = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
         sources = [sys.stdin.fileno(), *(ends if len(under_way) < _UNDER_WAY_MAX else ())]
-        ready, _, _ = select.select(sources, [], [], pause)
+        ready, _, _ = select.select(sources, [], [], pause)  # noqa: TID251 - `poll` rounds to milliseconds
         if sys.stdin.fileno() in ready:
             return
         due = time.monotonic() + delay_s

@@ -10,10 +10,11 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from select import select
 from typing import Any
 
 import pytest
+
+from harness.waiting import is_readable
 
 DEADLINE_S = 30.0
 _NAMES = ("chromium", "chromium-browser", "google-chrome")
@@ -93,7 +94,7 @@ class BrowserPage:
 
     def _receive(self) -> dict[str, Any]:
         while b"\0" not in self._rest:
-            assert select([self._answers], [], [], DEADLINE_S)[0], "the browser does not answer"
+            assert is_readable(self._answers, DEADLINE_S), "the browser does not answer"
             part = os.read(self._answers, 1 << 20)
             assert part, "the browser ended"
             self._rest += part

@@ -4,7 +4,6 @@ import hashlib
 import os
 import re
 import resource
-import select
 import signal
 import subprocess
 import time
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from benches.jobs.catalogue import THREAD_SETTINGS
 from harness.processes import cpu_s_of, open_process
+from harness.waiting import is_readable
 
 SAMPLE_S = 0.05
 TIMED_OUT, KILLED = "timed out", "killed"
@@ -80,7 +80,7 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
                 sampled = _process_tree(process.pid)[1 if launch.supervisor else 0 :]
                 supervisor_bytes = _anonymous_bytes([process.pid]) if launch.supervisor else 0
                 peak_bytes = max(peak_bytes, supervisor_bytes + _anonymous_bytes(sampled))
-                has_exited = bool(select.select([exited], [], [], SAMPLE_S)[0])
+                has_exited = is_readable(exited, SAMPLE_S)
             seconds = time.monotonic() - began_s
         finally:
             os.close(exited)

@@ -36,7 +36,7 @@ def serve() -> None:
     agent.add_remote_agent(bytes.fromhex(sys.stdin.readline()))
     print("ready", flush=True)
     # NIXL's back end for UCCL sends a notification after every transfer, and only so many of them may wait.
-    while not select.select([sys.stdin], [], [], 0.01 if BACKENDS == ["UCCL"] else None)[0]:
+    while not select.select([sys.stdin], [], [], 0.01 if BACKENDS == ["UCCL"] else None)[0]:  # noqa: TID251 - descriptor 0
         agent.get_new_notifs()
     os._exit(0)
 

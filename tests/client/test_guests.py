@@ -2,12 +2,14 @@
 
 import contextlib
 import os
+import resource
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from weft.frontends.guest.control_socket import ControlSocket, GuestRequest, ask_guest
+from weft.frontends.guest.control_socket import ControlSocket, GuestAnswer, GuestRequest, ask_guest
 from weft.frontends.guest.memory import passing_bytes
 from weft.frontends.guest.memory_file import MemoryFile
 from weft.frontends.guest.qemu_arguments import memory_bytes
@@ -65,6 +67,32 @@ def test_request_is_not_carried_out_after_its_user_has_given_up() -> None:
             ask_guest("slow-in-a-test", GuestRequest(wanted="send"), 0.001)
         with control.receive() as received:
             assert received is None
+
+
+@pytest.fixture
+def many_open_files() -> Iterator[None]:
+    """New descriptors get numbers above 1,023."""
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limits[1] < 2048:
+        pytest.skip("needs a hard `ulimit -n` of 2,048")
+    with contextlib.ExitStack() as stack:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1], limits[1]))
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        descriptor = 0
+        while descriptor < 1023:
+            descriptor = os.open(os.devnull, os.O_RDONLY)
+            stack.callback(os.close, descriptor)
+        yield
+
+
+@pytest.mark.usefixtures("many_open_files")
+def test_request_is_answered_in_a_process_with_many_open_files() -> None:
+    with ControlSocket("crowded-in-a-test") as control, ThreadPoolExecutor(1) as threads:
+        answer = threads.submit(ask_guest, "crowded-in-a-test", GuestRequest(wanted="send"), 10.0)
+        with control.receive() as received:
+            assert received is not None
+            received.answer(GuestAnswer(text="sent"))
+        assert answer.result().text == "sent"
 
 
 @contextlib.contextmanager

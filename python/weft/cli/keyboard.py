@@ -1,13 +1,14 @@
 """Single keys for a screen that is redrawn."""
 
 import os
-import select
 import termios
 import time
 import tty
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
+
+from weft.runtime.readable import is_readable
 
 _INPUT: Final = 0
 
@@ -26,7 +27,7 @@ def keyboard() -> Iterator[Callable[[bytes, float], bool]]:
         if saved is not None:
             # Each time, because the shell resets the terminal after Ctrl-Z.
             tty.setcbreak(_INPUT, termios.TCSANOW)
-            while select.select([_INPUT], [], [], max(0.0, deadline_s - time.monotonic()))[0]:
+            while is_readable(_INPUT, deadline_s - time.monotonic()):
                 if set(typed := os.read(_INPUT, 64)) & set(keys):
                     return True
                 if not typed or time.monotonic() > deadline_s:

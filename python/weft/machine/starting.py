@@ -2,7 +2,6 @@
 
 import json
 import os
-import select
 import subprocess
 import sys
 import warnings
@@ -16,6 +15,7 @@ from weft.machine.discovery import OtherClusters
 from weft.machine.own_scope import in_own_scope
 from weft.model.keyring import serial_of
 from weft.runtime.command_failed import CommandFailed
+from weft.runtime.readable import is_readable
 
 _NOTICE_S = 15.0
 """A start that takes longer is reported, as when a long log is replayed or restored."""
@@ -75,7 +75,7 @@ def start_in_background(directory: Path) -> None:
                 )
         finally:
             os.close(writing)
-        if not select.select([ready], [], [], _NOTICE_S)[0]:
+        if not is_readable(ready, _NOTICE_S):
             click.echo(f"weft: still starting; {directory / LOG_FILE} shows the progress", err=True)
         # The pipe closes when that process ends, and every wait in it has a deadline.
         answer = ready.readline()

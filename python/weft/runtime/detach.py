@@ -1,13 +1,13 @@
 """Continues a command in the background, and lets the command that the user typed return once it is ready."""
 
 import os
-import select
 import signal
 import sys
 from collections.abc import Callable
 from typing import Final
 
 from weft.runtime.command_failed import CommandFailed
+from weft.runtime.readable import is_readable
 
 _READY_S: Final = 120.0
 """Longer than a request to the coordinator may take."""
@@ -38,7 +38,7 @@ def detach() -> Callable[[], None]:
 
 
 def _await(child: int, reading: int) -> int:
-    if not select.select([reading], [], [], _READY_S)[0]:
+    if not is_readable(reading, _READY_S):
         os.kill(child, signal.SIGKILL)
         raise CommandFailed(f"not ready after {_READY_S:.0f} s; run the command without --background to see why")
     if os.read(reading, 1):

@@ -130,7 +130,7 @@ def main():
         send_some()
         if number == 50:
             print("stalled", len(unsent), flush=True)
-        if select.select([sys.stdin], [], [], 0.02)[0]:
+        if select.select([sys.stdin], [], [], 0.02)[0]:  # noqa: TID251 - descriptor 0
             return
 
 

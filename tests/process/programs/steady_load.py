@@ -19,7 +19,7 @@ rng = random.Random(name)
 
 def rounds():
     for count in itertools.count():
-        if select.select([sys.stdin], [], [], 0.1)[0]:
+        if select.select([sys.stdin], [], [], 0.1)[0]:  # noqa: TID251 - descriptor 0
             return
         yield count
         with Path(f"{name}.rounds").open("a") as file:

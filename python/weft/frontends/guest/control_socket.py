@@ -6,7 +6,6 @@ of JSON, and so is its answer.
 
 import contextlib
 import os
-import select
 import socket
 import time
 from collections.abc import Iterator
@@ -19,12 +18,12 @@ from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument, Unreachable
 from weft.runtime.closing import Closeable
 from weft.runtime.peer_credentials import peer_of
+from weft.runtime.readable import is_readable
 
 _REQUEST_S: Final = 5.0
 _PAUSE_S: Final = 0.02
 _LINE_BYTES_MAX: Final = 64 << 10
 _PREFIX: Final = "\0weft-guest-"
-# Process, user and group.
 
 
 class GuestRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -65,7 +64,7 @@ class ControlSocket(Closeable):
         self._listener.listen(4)
 
     def fileno(self) -> int:
-        """For `select`."""
+        """Readable when a request waits."""
         return self._listener.fileno()
 
     @contextlib.contextmanager
@@ -97,7 +96,7 @@ class Received:
     def is_given_up(self) -> bool:
         """Whether the command has ended before its answer, as after Ctrl-C. It must not be carried out then."""
         # It sends nothing after its request, so there is something to read only at its end.
-        return bool(select.select([self._connection], [], [], 0)[0])
+        return is_readable(self._connection)
 
     def answer(self, answer: GuestAnswer) -> None:
         """Send the answer. The command may have been ended meanwhile."""

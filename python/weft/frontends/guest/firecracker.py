@@ -2,7 +2,6 @@
 
 import errno
 import os
-import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -18,6 +17,7 @@ from weft.frontends.guest.regions import new_region, region_of
 from weft.frontends.guest.running import RunningGuest
 from weft.model.errors import BadArgument
 from weft.runtime.peer_credentials import peer_of
+from weft.runtime.readable import await_readable, is_readable
 
 _MESSAGE_S: Final = 10.0
 _PATH_BYTES_MAX: Final = 107
@@ -58,7 +58,7 @@ class ConnectedVmm:
     @property
     def is_over(self) -> bool:
         """Whether it has closed the connection, which it does when it ends."""
-        if not select.select([self._connection], [], [], 0)[0]:
+        if not is_readable(self._connection):
             return False
         try:
             return not self._connection.recv(1)
@@ -137,8 +137,7 @@ class ServedGuest:
 
 def _await_vmm(listener: socket.socket, control: ControlSocket, name: str) -> None:
     """Return when a VMM has connected, and refuse requests until then."""
-    sources: list[socket.socket | ControlSocket] = [listener, control]
-    while listener not in select.select(sources, [], [])[0]:
+    while listener not in await_readable([listener, control]):
         with control.receive() as received:
             if received is not None:
                 received.answer(GuestAnswer(error=f"no VMM runs the guest {name!r} yet"))

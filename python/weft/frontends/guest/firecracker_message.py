@@ -5,7 +5,6 @@ One `sendmsg` has the parts of the memory as JSON, and the descriptors: [userfau
 """
 
 import os
-import select
 import socket
 import time
 from pathlib import Path
@@ -16,6 +15,7 @@ import msgspec
 from weft.api.client.type_info import prepared
 from weft.model.decoding import decode_json
 from weft.model.errors import BadArgument, TimedOut
+from weft.runtime.readable import is_readable
 
 # A guest has a handful of parts, of 150 bytes each.
 _TEXT_BYTES_MAX: Final = 64 << 10
@@ -46,7 +46,7 @@ class VmmMemory(msgspec.Struct, frozen=True, kw_only=True):
         text, descriptors = b"", list[int]()
         try:
             while True:
-                if not select.select([connection], [], [], max(0.0, ends_at - time.monotonic()))[0]:
+                if not is_readable(connection, ends_at - time.monotonic()):
                     raise TimedOut(f"the VMM has connected, and sent no complete message within {timeout_s:.0f} s")
                 received, more, _, _ = socket.recv_fds(connection, _TEXT_BYTES_MAX, _DESCRIPTORS_MAX)
                 text, descriptors = text + received, descriptors + more

@@ -1,6 +1,5 @@
 """A guest that runs on this machine: serves its memory, and answers requests until it has ended or was sent away."""
 
-import select
 import time
 from typing import Final
 
@@ -10,6 +9,7 @@ from weft.frontends.guest.memory import GuestMemory
 from weft.frontends.guest.sending import HandOver, Vmm
 from weft.model.errors import BadArgument, WeftError
 from weft.model.sizes import format_size
+from weft.runtime.readable import is_readable
 
 _LOOKED_S: Final = 0.2
 _MAINTAINED_S: Final = 1.0
@@ -42,7 +42,7 @@ class RunningGuest:
             if (trouble := self._memory.trouble) is not None and not self._ends_now():
                 self._vmm.kill()
                 raise BadArgument(f"the guest {self._name!r} cannot continue: {trouble}")
-            if not select.select([self._control], [], [], _LOOKED_S)[0]:
+            if not is_readable(self._control, _LOOKED_S):
                 continue
             with self._control.receive() as received:
                 if received is None:

@@ -2,7 +2,6 @@
 
 import os
 import secrets
-import select
 import signal
 import socket
 import sys
@@ -27,6 +26,7 @@ from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.command_failed import CommandFailed
 from weft.runtime.lending_caps import caps_socket_name
 from weft.runtime.private_process import forbid_core_dumps
+from weft.runtime.readable import is_readable
 from weft.runtime.secret_socket import serve_secret
 
 READY: Final = "weft lender ready: "
@@ -125,7 +125,7 @@ def _agree_on_address(name: str) -> tuple[str, int] | None:
 
 def _await_end(coordinator: tuple[str, int]) -> None:
     """Wait for the end of standard input. That never comes if Slurm has killed `srun` along with the job script."""
-    while not select.select([sys.stdin], [], [], _LOOK_S)[0]:
+    while not is_readable(sys.stdin, _LOOK_S):
         if signal.SIGTERM in signal.sigpending() and isinstance(_try_connecting(coordinator), ConnectionRefusedError):
             return
 

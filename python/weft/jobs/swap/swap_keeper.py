@@ -5,7 +5,6 @@ standard output tells it when the program can start. A line on standard input as
 """
 
 import contextlib
-import select
 import signal
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from weft.jobs.swap.locked_memory import stay_in_memory, write_pages_out
 from weft.jobs.swap.swapped_pages import fetch_swapped_pages
 from weft.jobs.swap.zswap import zswap_limit_bytes
 from weft.model.sizes import format_size
+from weft.runtime.readable import Source, await_readable, is_readable
 
 READY: Final = "ready"
 RELEASE: Final = "release"
@@ -67,9 +67,9 @@ def _keep(setting: Setting) -> int:
         swap_area.begin(setting.mount_folder / SWAP_FILE)
         shortage = group.watch()
         print(READY, flush=True)  # noqa: T201 - `weft run` waits for it
-        watched = [sys.stdin, server.stdout, *([] if shortage is None else [shortage])]
+        watched: list[Source] = [sys.stdin, server.stdout, *([] if shortage is None else [shortage])]
         while True:
-            ready, _, _ = select.select(watched, [], [], _LOOKED_S if shortage is None else None)
+            ready = await_readable(watched, _LOOKED_S if shortage is None else None)
             if sys.stdin in ready:
                 if sys.stdin.readline().strip() != RELEASE:
                     return 0
@@ -123,7 +123,7 @@ def _release(group: ControlGroup, server: subprocess.Popen[str]) -> int:
 def _has_spoken(server: subprocess.Popen[str], timeout_s: float) -> bool:
     """Whether it has printed a line or exited. While it serves, either means that pages are lost."""
     assert server.stdout is not None, "it is a pipe"
-    return bool(select.select([server.stdout], [], [], timeout_s)[0])
+    return is_readable(server.stdout, timeout_s)
 
 
 @contextlib.contextmanager
