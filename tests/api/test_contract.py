@@ -24,7 +24,15 @@ from weft.runtime import telemetry
 GOLDEN = Path(__file__).parent / "openapi.json"
 WITH_BODY = [route for route in ROUTES if route.body is not None]
 WITH_FIELDS = [route for route in WITH_BODY if msgspec.inspect.type_info(route.body).fields]  # type: ignore[attr-defined]
-REPORTS = {"beat", "tell_faults", "tell_refusals", "report_coordinator_engines", "report_keyring", "report_uploads"}
+REPORTS = {
+    "beat",
+    "report_disk_job",
+    "tell_faults",
+    "tell_refusals",
+    "report_coordinator_engines",
+    "report_keyring",
+    "report_uploads",
+}
 STRICT = [route for route in WITH_BODY if route.family is Family.WEFT and route.operation not in REPORTS]
 
 FINITE = [route for route in ROUTES if route.operation != "watch_events"]  # A stream has separate tests.

@@ -96,6 +96,41 @@ async def test_compressed_memory_is_shown_apart_from_the_report_that_earlier_cli
     assert "compressed" not in attachment["reported"]
 
 
+async def listed_jobs(client: ApiClient) -> list[tuple[str, int]]:
+    client.clock.advance(1_000)
+    return [(row["name"], row["disk_bytes"]) for row in (await client.ok("GET", "/overview"))["jobs"]]
+
+
+def disk_job(name: str = "run/sort", **more: Any) -> dict[str, Any]:
+    return {"job": {"name": name, "command": "sort big", "disk_bytes": 5}, "holder": "here:1", **more}
+
+
+async def test_job_on_its_disk_is_listed_until_its_last_report_or_silence(client):
+    position = client.coordinator.writer.state.marks.position
+    for name in ("run/ends", "run/killed"):
+        await client.ok("POST", "/overview/jobs", disk_job(name))
+    assert await listed_jobs(client) == [("run/ends", 5), ("run/killed", 5)]
+    await client.ok("POST", "/overview/jobs", disk_job("run/ends", is_last=True))
+    assert await listed_jobs(client) == [("run/killed", 5)]
+    assert client.coordinator.writer.state.marks.position == position
+    client.clock.advance(30_000)
+    assert await listed_jobs(client) == []
+
+
+async def test_job_that_has_got_a_region_is_listed_once(client, lender):
+    path = await attach(client, lender)
+    await client.ok("POST", "/overview/jobs", disk_job())
+    await client.ok("POST", f"{path}/faults", {"job": disk_job()["job"] | {"disk_bytes": 7}})
+    assert await listed_jobs(client) == [("run/sort", 7)]
+
+
+async def test_reports_of_jobs_on_their_disks_are_bounded(client, monkeypatch):
+    monkeypatch.setattr("weft.coordinator.liveness.disk_jobs.DISK_JOBS_MAX", 2)
+    for name in ("run/a", "run/b", "run/a", "run/c"):
+        await client.ok("POST", "/overview/jobs", disk_job(name))
+    assert await listed_jobs(client) == [("run/a", 5), ("run/c", 5)]
+
+
 async def test_job_is_in_the_overview_until_it_stops_reporting(client, lender):
     path = await attach(client, lender)
     job = {"name": "run/sort", "command": "sort big", "budget_bytes": 8, "remote_bytes": 5, "stalled": 0.25}

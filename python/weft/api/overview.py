@@ -5,7 +5,9 @@ from typing import Final, Literal
 import msgspec
 
 from weft.api.caches import CacheSummary
+from weft.api.fields import Name
 from weft.api.ledger import LedgerInfo
+from weft.api.nodes import Done
 from weft.api.receipts import CommitteeInfo, ReceiptLine
 from weft.api.regions import JobUse
 from weft.api.route import Route
@@ -153,9 +155,17 @@ class UserOverview(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class JobOverview(JobUse, frozen=True, kw_only=True):
-    """A program under `weft run` that has remote memory. `holder` is the host and process id of `weft run`."""
+    """A program under `weft run` that has pages on lenders or a disk. `holder` is its host and process id."""
 
     holder: str
+
+
+class DiskJobBody(msgspec.Struct, frozen=True, kw_only=True):
+    """The report of a job that has no attachment to report with. After the one that `is_last`, it is not listed."""
+
+    job: JobUse
+    holder: Name
+    is_last: bool = False
 
 
 class FailedJob(msgspec.Struct, frozen=True, kw_only=True):
@@ -241,6 +251,15 @@ OVERVIEW: Final[tuple[Route, ...]] = (
         media="text/event-stream",
         part=OverviewPart,
         errors=(errors.Unavailable,),
+    ),
+    Route(
+        operation="report_disk_job",
+        method="POST",
+        path="/overview/jobs",
+        summary="Report a job of `weft run` that has pages on its disk, and none on lenders.",
+        body=DiskJobBody,
+        reply=Done,
+        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="show_ui",

@@ -190,6 +190,19 @@ def test_job_fills_the_pool_then_the_disk_then_a_new_lender(own_pool, folder):
     assert f"on the disk of {folder}" in end(job)
 
 
+def test_top_shows_a_job_that_is_only_on_its_disk(own_pool, folder):
+    def listed():
+        return own_pool.cluster.ask(own_pool.cluster.coordinator.overview()).jobs
+
+    job = run(own_pool, folder, "--local 24MiB", "grow 64")
+    [row] = wait_until(lambda: [row for row in listed() if row.disk_bytes > 32 * MIB])
+    assert row.holder.endswith(f":{job.pid}")
+    assert row.command in own_pool.command("top").stdout
+    end(job)
+    # The coordinator keeps a silent job for 30 s.
+    wait_until(lambda: not listed(), deadline_s=15)
+
+
 @pytest.mark.parametrize("first_mib", ["0", "40"], ids=["without a region", "with a region"])
 def test_job_grows_while_its_cluster_is_unreachable(own_pool, folder, first_mib):
     own_pool.lend("a", 512)

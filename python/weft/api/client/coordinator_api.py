@@ -25,7 +25,7 @@ from weft.api.heartbeat import BeatBody, BeatReply, UploadsBody
 from weft.api.names import NameBody, NameInfo, NameList, NameLocation, NameRemoved
 from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody, NodeStanding
 from weft.api.objects import OBJECT_LIST_MAX, ObjectInfo, ObjectList, ObjectTargets, ReplicaBody, Upload, UploadBody
-from weft.api.overview import OverviewPart
+from weft.api.overview import DiskJobBody, OverviewPart
 from weft.api.ranges import JoinRangeBody, RangeInfo
 from weft.api.regions import (
     ATTACH_MS_MAX,
@@ -406,6 +406,10 @@ class CoordinatorApi:
     def overview(self) -> Flow[OverviewPart]:
         """The summary that the dashboard shows."""
         return self._ask("show_overview", OverviewPart, None)
+
+    def report_disk_job(self, body: DiskJobBody, timeout_s: float | None = None) -> Flow[Done]:
+        """Have the overview show a job that has no region."""
+        return self._ask("report_disk_job", Done, timeout_s, body=body)
 
     def chain(self) -> Flow[ChainStatus]:
         """The members of the chain. Raises `ChainNotFound`."""

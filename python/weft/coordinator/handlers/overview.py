@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from weft import __version__
+from weft.api.nodes import Done
 from weft.api.overview import ClusterOverview, EngineOverview, NodeLoad
 from weft.api.server import Call, Content, Stream
 from weft.coordinator.dashboard import PAGE
@@ -149,6 +150,11 @@ class OverviewHandlers:
         if SSE not in (call.header(b"accept") or b""):
             return Content(_join(self._lists))
         return Stream(self._follow(), SSE)
+
+    async def report_disk_job(self, call: Call) -> Done:
+        """POST /overview/jobs."""
+        self._faults.disk_jobs.see(call.body)
+        return Done()
 
     def drain(self) -> None:
         """End every stream: the process is stopping."""

@@ -176,13 +176,15 @@ def describe_jobs(state: State, faults: Faults) -> list[JobOverview]:
         for attachment_id, job in faults.jobs
         if (attachment := state.attachments.get(attachment_id)) is not None
     ]
+    on_lenders = {row.name for row in rows}
+    rows += [row for row in faults.disk_jobs.rows if row.name not in on_lenders]
     rows.sort(key=lambda row: (-row.stalled, row.name))
     return rows[:OVERVIEW_ROWS_MAX]
 
 
 def describe_failed_jobs(faults: Faults, beats: Heartbeats) -> list[FailedJob]:
-    """The jobs that failed lately, newest first. One that still reports for another region is not among them."""
-    running = {job.name for _, job in faults.jobs}
+    """The jobs that failed lately, newest first. One that still reports is not among them."""
+    running = {job.name for _, job in faults.jobs} | {row.name for row in faults.disk_jobs.rows}
     return [job for job in faults.ended_jobs.failed(beats.silent(), beats.silence_ms) if job.name not in running]
 
 

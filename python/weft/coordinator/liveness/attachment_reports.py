@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from weft.api.regions import FaultCounts, FaultsBody, JobUse
+from weft.coordinator.liveness.disk_jobs import DiskJobs
 from weft.coordinator.liveness.ended_jobs import EndedJobs
 from weft.ledger.core.state import Draft, State
 from weft.model.events import AttachmentClosed, AttachmentOpened, ClusterDestroyed, Event
@@ -40,6 +41,7 @@ class Faults:
         self._closed = FaultCounts()
         self._given: dict[AttachmentId, Generation] = {}
         self.ended_jobs = EndedJobs(clock)
+        self.disk_jobs = DiskJobs(clock, _SILENT_MS)
 
     def initialize(self, state: State) -> None:
         """Start with the open attachments of the replayed state."""

@@ -29,6 +29,7 @@ from weft.jobs.sizes import Sizes
 from weft.jobs.supervision import sampler
 from weft.jobs.supervision.budget_keeper import BudgetKeeper
 from weft.jobs.supervision.disk_notice import DiskNotice
+from weft.jobs.supervision.disk_report import DiskReport
 from weft.jobs.supervision.excess import describe_excess
 from weft.jobs.supervision.job_use import command_line, job_use
 from weft.jobs.supervision.lender_regions import LenderRegions
@@ -74,6 +75,9 @@ class Supervisor:
         self._pager = PagerChannel(sizes)
         lenders = LenderRegions(cluster, region, sizes, self._outage, self._pager.send, self._job_use)
         self._regions = TemporaryRegions(lenders, disk, self._pager.send)
+        self._disk_report: DiskReport | None = None
+        if cluster is not None and disk.has_folder:
+            self._disk_report = DiskReport(cluster, self._job_use, lambda: self._regions.is_only_on_disk)
         self._budget = BudgetKeeper(sizes, self._use, self._pager.send)
         self._disk_notice = DiskNotice(self._outage, lambda: disk.used_folders, warn)
         self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, self._disk_notice, warn)
@@ -112,6 +116,8 @@ class Supervisor:
             "other jobs": self._budget.watch_other_jobs,
             "diagnostics": partial(sampler.watch, lambda: self._use().managed_bytes(), diagnostics),
         }
+        if self._disk_report is not None:
+            watches["disk report"] = self._disk_report.watch
         for name, watch in watches.items():
             _start_thread(name, partial(self._keep_watching, watch))
 
@@ -159,6 +165,8 @@ class Supervisor:
         for thread in self._threads:
             thread.join(max(0.0, ended_s + _END_S - time.monotonic()))
         self._pager.close()
+        if self._disk_report is not None:
+            self._disk_report.await_withdrawal()
         self._budget.leave_cgroup()
         if self._watchdog is not None:
             self._watchdog.cancel()

@@ -35,6 +35,11 @@ class TemporaryRegions:
         self._requests = SimpleQueue[Callable[[], None] | None]()
         self._is_stopped = False
 
+    @property
+    def is_only_on_disk(self) -> bool:
+        """Whether the job has had a region on a disk, and has none on lenders now."""
+        return bool(self.disk_reason) and not self._regions
+
     def serve(self) -> None:
         """Carry out the requests in order until `stop` is called, and then free all regions."""
         try:
