@@ -156,6 +156,9 @@ class ControlGroup:
     def processes(self) -> list[int]:
         """The ids of its processes."""
         try:
+            # Version 2 still lists a process that has moved away, if its main thread had exited before.
+            if (threads := self.folder / "cgroup.threads").exists() and not threads.read_text():
+                return []
             return [int(line) for line in (self.folder / "cgroup.procs").read_text().split()]
         except FileNotFoundError:
             return []
