@@ -1,11 +1,17 @@
 """Pages that no lender takes go to a local disk. The tests damage its files, truncate them, or limit their size."""
 
+import ctypes
+import fcntl
+import mmap
 import os
 import random
 import re
 import resource
 import signal
+import struct
 import sys
+import tempfile
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,6 +31,7 @@ pytestmark = of_jobs
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can open the files of `weft run`")
 
 MIB = 1 << 20
+RWF_NOWAIT = 8
 LOST = 128 + signal.SIGBUS
 ALONE = "--local 24MiB --remote 0"
 STEPPED = (sys.executable, "-W", "ignore", str(PROGRAMS / "stepped_job.py"))
@@ -102,6 +109,44 @@ def test_single_pages_return_from_the_disk(pool, folder):
     said = end(run(pool, folder, f"-v {ALONE}", "grow 64", "sample", "rewrite", "sample"))
     faults = re.search(r"and ([\d,]+) were remote or on disk", said)
     assert int(faults[1].replace(",", "")) > 1000
+
+
+def reads_quickly_without_blocking(folder):
+    """Whether half of the direct reads of a page take less than half the time that the pager allows."""
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as file, mmap.mmap(-1, 4096) as page:
+        file.write(os.urandom(4096))
+        os.fsync(file.fileno())
+        fcntl.fcntl(file, fcntl.F_SETFL, os.O_DIRECT)
+        # Pythons built against an old glibc refuse the flags of `os.preadv`.
+        read, quick = ctypes.CDLL(None).preadv2, 0
+        vector = struct.pack("PN", ctypes.addressof(ctypes.c_char.from_buffer(page)), 4096)
+        for _ in range(100):
+            began_s = time.monotonic()
+            if read(file.fileno(), vector, 1, ctypes.c_long(0), RWF_NOWAIT) == 4096:
+                quick += time.monotonic() - began_s < 0.0005
+    return quick >= 50
+
+
+def results_of_native_aio(job):
+    """Those in its rings. After a header of 32 bytes, each has the `struct io_event` of the latest requests."""
+    results = []
+    maps = Path(f"/proc/{job.pid}/maps").read_text()
+    for addresses in re.findall(r"^(\w+)-(\w+) .* /\[aio\]", maps, re.MULTILINE):
+        first, last = (int(address, 16) for address in addresses)
+        with Path(f"/proc/{job.pid}/mem").open("rb", buffering=0) as memory:
+            events = os.pread(memory.fileno(), last - first, first)[32:]
+        results += [result for _, request, result, _ in struct.iter_unpack("QQqq", events) if request]
+    return results
+
+
+@needs_root
+def test_single_pages_are_read_with_native_aio(pool, folder):
+    if not Path("/proc/sys/fs/aio-max-nr").exists() or not reads_quickly_without_blocking(folder):
+        pytest.skip("needs a kernel with AIO, and a disk that reads a page within 0.5 ms and without blocking")
+    job = run(pool, folder, ALONE, "grow 64", "sample")
+    results = results_of_native_aio(job)
+    assert sum(result >= 4096 for result in results) > 50, results
+    end(job)
 
 
 def test_job_of_eight_times_its_cgroup_finishes(pool, folder, in_200_mib):
@@ -194,6 +239,8 @@ def test_top_shows_a_job_that_is_only_on_its_disk(own_pool, folder):
     def listed():
         return own_pool.cluster.ask(own_pool.cluster.coordinator.overview()).jobs
 
+    own_pool.lend("a", 64)
+    own_pool.cluster.region("all", size=64 * MIB)
     job = run(own_pool, folder, "--local 24MiB", "grow 64")
     [row] = wait_until(lambda: [row for row in listed() if row.disk_bytes > 32 * MIB])
     assert row.holder.endswith(f":{job.pid}")
