@@ -14,7 +14,7 @@ from weft.jobs.messages import warn
 from weft.jobs.sizes import Sizes, plan_sizes, plan_sizes_alone
 from weft.jobs.swap.launch import find_swap_obstacle
 from weft.jobs.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
-from weft.model.errors import Unreachable
+from weft.model.errors import ClusterNotFound, Disconnected, TimedOut, Unavailable, Unreachable
 from weft.model.sizes import parse_size
 from weft.runtime.command_failed import CommandFailed
 from weft.runtime.container import in_container
@@ -23,6 +23,8 @@ _ALONE: Final = (
     "no cluster found and no disk to use, so memory over --local is only compressed; start a cluster with `weft up`, "
     "or pass `--remote 0` to skip this check"
 )
+_OUTAGES: Final = (Unreachable, TimedOut, Disconnected, Unavailable, ClusterNotFound)
+"""The coordinator is down, hangs or is being replaced, or no node has joined it yet."""
 _SWAP_INSTEAD: Final = (
     "Use `weft run --swap`, which adds a swap area for the whole machine, so other programs' pages can be stored on "
     "lenders too"
@@ -41,9 +43,10 @@ def plan(
     with connect(coordinator, timeout=timeout_for(coordinator)) as cluster:
         try:
             free_bytes, lack = cluster.capacity().free_bytes, describe_lack(cluster)
-        except Unreachable as failure:
+        except _OUTAGES as failure:
             is_wanted = coordinator is not None or remote is not None or replicas > 1
-            if may_be_alone and not is_wanted and not config.names_coordinator(os.environ):
+            is_absent = isinstance(failure, Unreachable) and not config.names_coordinator(os.environ)
+            if may_be_alone and is_absent and not is_wanted:
                 if not has_disk:
                     warn(_ALONE)
                 return None, plan_sizes_alone(local)

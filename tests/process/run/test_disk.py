@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from harness.waiting import wait_until
-from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
+from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program, stop
 from tests.process.run.test_failing_jobs import finish, start
 from tests.process.run.test_failing_jobs import in_200_mib as in_200_mib
 from tests.process.run.test_failing_jobs import pytestmark as of_jobs
@@ -281,6 +281,21 @@ def test_late_region_serves_the_next_request(own_pool, folder):
 
 def test_job_starts_while_its_coordinator_is_down(own_pool, folder):
     own_pool.crew._children[0].kill()
+    job = run(own_pool, folder, "--local 24MiB", "grow 64", "check")
+    assert "uses the local disk until its cluster answers" in end(job)
+
+
+def test_job_starts_while_its_coordinator_hangs(own_pool, folder):
+    own_pool.lend("a", 64)
+    stop(coordinator := own_pool.crew._children[0])
+    try:
+        said = end(run(own_pool, folder, "--local 24MiB", "grow 64", "check"))
+    finally:
+        coordinator.process.send_signal(signal.SIGCONT)
+    assert "uses the local disk until its cluster answers" in said
+
+
+def test_job_starts_before_the_first_node_has_joined(own_pool, folder):
     job = run(own_pool, folder, "--local 24MiB", "grow 64", "check")
     assert "uses the local disk until its cluster answers" in end(job)
 
