@@ -1,6 +1,7 @@
 """The object store: an object is stored whole or not at all, whatever the disk does."""
 
 import errno
+import gc
 import hashlib
 import os
 from collections.abc import Callable
@@ -158,6 +159,12 @@ def test_reopening_deletes_unfinished_drafts(store: Store) -> None:
     store.close()
     Store(store.directory, spare_bytes=0)
     assert list(left_over.iterdir()) == []
+
+
+def test_dropped_store_unlocks_its_directory(tmp_path: Path) -> None:
+    Store(tmp_path)
+    gc.collect()
+    Store(tmp_path).close()
 
 
 def test_directory_can_be_opened_once(store: Store) -> None:

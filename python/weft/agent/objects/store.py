@@ -28,6 +28,7 @@ import hashlib
 import os
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
@@ -123,11 +124,13 @@ class Store(Closeable):
         self._limit = (0.0, 0)
         """Until the first number, a time, at most this many bytes are reported as free, because more did not fit."""
         self._derived_digests = lru_cache(_DERIVED_CHUNKS_MAX)(self._derive_digests)
-        self._descriptor = self._take()
+        self._unlock = weakref.finalize(self, os.close, self._take())
+        # Threads may still write while Python exits.
+        self._unlock.atexit = False
         try:
             self._find_objects()
         except OSError as error:
-            os.close(self._descriptor)
+            self._unlock()
             raise self._failed("list its contents", error) from error
 
     @property
@@ -292,9 +295,7 @@ class Store(Closeable):
 
     def close(self) -> None:
         """Unlock the directory. Safe to repeat."""
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
+        self._unlock()
 
     def _take(self) -> int:
         """Create the directories and take the lock, without which two processes would delete each other's files."""
