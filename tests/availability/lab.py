@@ -138,7 +138,7 @@ class Lab:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        self.availability.notes._connection.close()
+        self.availability.notes.close_files()
         self.coordinator = None  # type: ignore[assignment]
 
     async def create_cluster(self) -> None:

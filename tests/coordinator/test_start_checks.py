@@ -22,6 +22,10 @@ async def ship_and_kill(lab: Lab, directory: Path) -> None:
     await lab.kill()
 
 
+def open_files() -> list[Path]:
+    return [descriptor.resolve() for descriptor in Path("/proc/self/fd").iterdir()]
+
+
 async def refused(lab: Lab, kind: type[WeftError], message: str) -> WeftError:
     """Return the error with which a start fails, and check that it leaves the journal unchanged."""
     tail = await lab.journal.tail()
@@ -29,9 +33,19 @@ async def refused(lab: Lab, kind: type[WeftError], message: str) -> WeftError:
         await lab.serve()
     assert await lab.journal.tail() == tail
     assert lab.coordinator.availability is not None
-    lab.coordinator.availability.notes._connection.close()
+    lab.coordinator.availability.notes.close_files()
     lab.coordinator = None  # type: ignore[assignment]
     return error.value
+
+
+@pytest.mark.lab(roles=[P, S])
+async def test_killed_coordinators_leave_no_file_open(lab: Lab, tmp_path: Path) -> None:
+    await ship_and_kill(lab, tmp_path)
+    for _ in range(5):
+        await lab.serve()
+        await lab.kill()
+    await lab.serve()
+    assert open_files().count(tmp_path / "availability.sqlite.tail") == 1
 
 
 @pytest.mark.lab(roles=[P, S])

@@ -135,7 +135,7 @@ class Host:
     def _close_files(self, coordinator: Coordinator | None) -> None:
         """Close the files of a killed process, so that it no longer changes the disk."""
         if coordinator is not None and coordinator.availability is not None:
-            coordinator.availability.notes._connection.close()
+            coordinator.availability.notes.close_files()
         for archive in self._archives:
             archive._index.close()
         self._archives.clear()

@@ -138,10 +138,15 @@ class Notes:
 
     async def close(self) -> None:
         """Finish running writes and close the file."""
-        await self._run(self._connection.close)
+        await self._run(self.close_files)
         self._thread.shutdown()
+
+    def close_files(self) -> None:
+        """Close them in this thread, without waiting for writes. Safe to repeat."""
+        self._connection.close()
         if self._tail is not None:
             self._tail.close()
+            self._tail = None
 
     async def _run[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
