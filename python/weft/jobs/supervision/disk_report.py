@@ -5,7 +5,8 @@ from collections.abc import Callable
 from typing import Final
 
 from weft.api.overview import DiskJobBody
-from weft.client import Cluster, JobUse
+from weft.api.regions import JobUse
+from weft.client.cluster import Cluster
 from weft.model.errors import WeftError
 
 _LOOK_S: Final = 1.0
