@@ -33,6 +33,8 @@ _SLOWDOWN_STOPPED = 15
 _PEAK_BYTES_MIN = 1 << 30
 _NATIVE_TIMEOUT_S = 300
 _LENT_BYTES = 6 << 30
+_RUNS_MAX = 5
+_UNPAGED = "weft: nothing was paged"
 _ROUTINE = re.compile("weft: (using the LD_PRELOAD|no other machine lends)")
 _CAUSE = re.compile(r"weft: .*(OOM-killed|stays local|limit is exceeded|stalled on memory for \d+% of the last)")
 """Warnings that a user gets without -v."""
@@ -99,10 +101,19 @@ def describe(outcome: Outcome, native: Outcome) -> str:
     return f"{ending} after {outcome.seconds:.1f} s, {outcome.seconds / native.seconds:.1f} times native"
 
 
+def run_until_paged(job: Job, native: Outcome, mode: str) -> Outcome:
+    """The peak of some jobs varies. A run that fits by chance would count for its mode, without having used it."""
+    for _ in range(_RUNS_MAX):
+        # A job that is killed leaves its remote memory reserved, so each has its own cluster.
+        with MODES[mode]() as prefix:
+            paged = run_confined(job, _SLOWDOWN_STOPPED * native.seconds, limit_for(native), prefix)
+        if paged.digest != native.digest or not any(line.startswith(_UNPAGED) for line in paged.messages):
+            break
+    return paged
+
+
 def run_paged(job: Job, native: Outcome, mode: str) -> Verdict:
-    # A job that is killed leaves its remote memory reserved, so each has its own cluster.
-    with MODES[mode]() as prefix:
-        paged = run_confined(job, _SLOWDOWN_STOPPED * native.seconds, limit_for(native), prefix)
+    paged = run_until_paged(job, native, mode)
     is_slow = paged.status == 0 and paged.seconds > _SLOWDOWN_MAX * native.seconds
     swapped = run_swapped(job, native, paged.seconds) if is_slow else None
     verdict = judge(native, paged, swapped)
