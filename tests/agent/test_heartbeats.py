@@ -8,7 +8,7 @@ import pytest
 
 from tests.agent.local_cluster import MIB, FakeMemory, LocalCluster, local_cluster, until, wait_for_value
 from weft.agent.load import Load
-from weft.api.client.interfaces import Request
+from weft.api.client.interfaces import Request, Response
 from weft.api.heartbeat import PEERS_REPORTED_MAX
 from weft.dataplane.peer_transports import PeerDistance, TransportReport
 
@@ -53,3 +53,22 @@ async def test_heartbeat_reports_load_and_latency(local: LocalCluster) -> None:
         return json.loads(response.body)["stats"]
 
     assert await wait_for_value(stats, lambda seen: seen["latency_ms"] == 0.03) == expected | {"latency_ms": 0.03}
+
+
+async def test_heartbeats_for_a_new_region_name_no_other(local: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    await local.start("a")
+    for number in range(8):
+        await local.ask(local.questions.find_or_plan_region(f"old{number}", 2 * MIB))
+    await local.ask(local.questions.ready_region("old7"))
+    send, named = local.wire.send, []
+
+    async def record(request: Request, timeout_s: float) -> Response:
+        if request.target.endswith("/beat"):
+            named.append(len(json.loads(request.body)["observations"].get("extents", [])))
+        return await send(request, timeout_s)
+
+    monkeypatch.setattr(local.wire, "send", record)
+    await local.ask(local.questions.plan_region("new", 2 * MIB))
+    await local.ask(local.questions.ready_region("new"))
+    assert 1 in named
+    assert max(named) == 1

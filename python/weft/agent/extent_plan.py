@@ -1,7 +1,7 @@
 """Compares the extents that a node holds with those it should hold, and chooses the next step.
 
-The coordinator's reply is always a complete target, never a difference. So a reply that is lost, late or repeated does
-no harm: the next one has everything again, and a target older than the last one is ignored. Work is done in two lanes.
+The coordinator's reply has the complete target of each region that it covers, and a target older than the last one is
+ignored. A step costs the same however many extents the node holds. Work is done in two lanes.
 *Fences* (refusing older generations, releasing memory) take milliseconds, and a client waits for them. *Reservations*
 allocate memory and may take a minute. A fence never waits for a reservation.
 
@@ -10,7 +10,7 @@ time per lane, and reports the result.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Literal
 
 from msgspec import Struct, structs
@@ -114,13 +114,27 @@ class Holdings:
 
     def __init__(self, saved: SavedHoldings | None = None) -> None:
         saved = saved or SavedHoldings()
-        self._target = {extent.key: extent for extent in saved.target}
+        self.reserved_bytes = 0
+        """The memory that is reserved now."""
+        self._target: dict[ExtentKey, WantedExtent] = {}
+        self._wanted_keys: dict[RegionId, list[ExtentKey]] = {}
         self._target_generation = saved.target_generation
         self._fenced_generation = saved.fenced_generation
-        self._held = dict(saved.held)
+        self._held: dict[ExtentKey, HeldState] = {}
+        self._held_counts: Counter[RegionId] = Counter()
+        self._changed: set[ExtentKey] = set()
         self._floors: dict[RegionId, Generation] = {}
         self._under_way: set[ExtentKey] = set()
         self._filling: set[ExtentKey] = set()
+        # The extents that each kind of step is due for. Unlike sets, dictionaries keep a simulation repeatable.
+        self._to_release: dict[ExtentKey, None] = {}
+        self._to_fence: dict[ExtentKey, None] = {}
+        self._to_reserve: dict[ExtentKey, None] = {}
+        self._to_fill: dict[ExtentKey, None] = {}
+        for key, held in saved.held:
+            self._set_held(key, held)
+        self._set_target(saved.target, ())
+        self._review(list(self._held))
 
     @property
     def generation(self) -> Generation:
@@ -144,11 +158,6 @@ class Holdings:
         return bool(self._under_way) or self.next_reservation() is not None
 
     @property
-    def reserved_bytes(self) -> int:
-        """The memory that is reserved now."""
-        return sum(held.size_bytes for held in self._held.values() if held.state != "failed")
-
-    @property
     def alone_bytes(self) -> int:
         """The memory of extents that only this node has."""
         return sum(extent.size_bytes for extent in self._alone())
@@ -163,38 +172,29 @@ class Holdings:
             held=tuple(self._held.items()),
         )
 
-    def aim(self, generation: Generation, extents: Sequence[WantedExtent]) -> bool:
-        """Set the target; returns False if it is not newer than the current one."""
-        if generation == self._target_generation:
-            # These two change without a new generation. They only tell what a stop would lose.
-            for extent in extents:
-                if (known := self._target.get(extent.key)) is not None:
-                    self._target[extent.key] = structs.replace(known, region=extent.region, is_alone=extent.is_alone)
-        if generation <= self._target_generation:
+    def wanted_keys(self, regions: Iterable[RegionId] | None = None) -> list[ExtentKey]:
+        """The extents of the target, by default those of all regions."""
+        if regions is None:
+            return list(self._target)
+        return [key for region_id in regions for key in self._wanted_keys.get(region_id, ())]
+
+    def aim(
+        self, generation: Generation, extents: Sequence[WantedExtent], regions: Sequence[RegionId] | None = None
+    ) -> bool:
+        """Set the target of these regions, by default of all. Returns False if it is older than the current one."""
+        if generation < self._target_generation:
             return False
         self._fenced_generation = self.generation
         self._target_generation = generation
-        self._target = {extent.key: extent for extent in extents}
-        # A failed extent has no memory to release, so it is forgotten as soon as it is not wanted any more.
-        for key in [key for key, held in self._held.items() if held.state == "failed" and key not in self._target]:
-            del self._held[key]
-        for extent in extents:
-            if extent.is_backed and extent.key not in self._held and extent.key not in self._under_way:
-                # The coordinator's log was set back to an older copy. New memory would read as zeros.
-                self._held[extent.key] = HeldState(state="failed", size_bytes=extent.size_bytes, error=_RELEASED)
+        self._set_target(extents, self.wanted_keys(regions))
         return True
 
     def next_fence(self) -> Fence | None:
         """The next fence or release. Releases come first, because they free memory."""
-        for key, held in self._held.items():
-            if held.state != "failed" and key not in self._target and key not in self._filling:
-                return Release(region_id=key[0], index=key[1])
-        for key, wanted in self._target.items():
-            held_here = self._held.get(key)
-            if held_here is None or held_here.state == "failed":
-                continue
-            if self._floors.get(wanted.region_id, Generation(0)) < wanted.generation:
-                return RaiseGeneration(region_id=wanted.region_id, generation=wanted.generation)
+        if (key := next(iter(self._to_release), None)) is not None:
+            return Release(region_id=key[0], index=key[1])
+        if (key := next(iter(self._to_fence), None)) is not None:
+            return RaiseGeneration(region_id=key[0], generation=self._target[key].generation)
         return None
 
     def next_reservation(self) -> Reserve | None:
@@ -202,69 +202,80 @@ class Holdings:
 
         One that is still being filled has to end first: what it fetched for its earlier memory may be too old now.
         """
-        for key, wanted in self._target.items():
-            if key not in self._held and key not in self._under_way and key not in self._filling:
-                return Reserve(extent=wanted)
-        return None
+        key = next(iter(self._to_reserve), None)
+        return None if key is None else Reserve(extent=self._target[key])
 
     def next_copy(self) -> Fill | None:
         """The next copy whose content may be fetched."""
-        for key, wanted in self._target.items():
-            held, source = self._held.get(key), wanted.copy_from
-            if source is not None and source.fill and held is not None and held.state == "reserved":
-                self._filling.add(key)
-                return Fill(extent=wanted, source=source)
-        return None
+        if (key := next(iter(self._to_fill), None)) is None:
+            return None
+        wanted = self._target[key]
+        assert wanted.copy_from is not None, "only a copy is filled"
+        self._filling.add(key)
+        return Fill(extent=wanted, source=wanted.copy_from)
 
     def filled(self, done: Fill) -> None:
         """Note that a copy has its content, unless that was of no use."""
         key = done.extent.key
-        self._filling.discard(key)
         if (held := self._held.get(key)) is not None and held.state == "reserved":
-            self._held[key] = structs.replace(held, state="ready")
+            self._set_held(key, structs.replace(held, state="ready"))
+        self.not_filled(done)
 
     def not_filled(self, tried: Fill) -> None:
         """Note that no more content is fetched for a copy."""
         self._filling.discard(tried.extent.key)
+        self._review([tried.extent.key])
 
     def spoiled(self, key: ExtentKey, error: str) -> None:
         """Note that an extent's memory was released, because its content was of no use."""
-        if (held := self._held.pop(key, None)) is not None and key in self._target:
-            self._held[key] = structs.replace(held, state="failed", error=error)
+        if (held := self._held.get(key)) is not None:
+            self._set_held(key, structs.replace(held, state="failed", error=error))
+            self._review([key])
 
     def begin(self, reservation: Reserve) -> None:
         """Note that a reservation has begun. It ends with `reserved` or `refused`."""
         self._under_way.add(reservation.extent.key)
+        self._review([reservation.extent.key])
 
     def raised(self, done: RaiseGeneration) -> None:
         """Note that a fence is in place."""
         self._floors[done.region_id] = max(done.generation, self._floors.get(done.region_id, Generation(0)))
+        self._review(self.wanted_keys([done.region_id]))
 
     def released(self, done: Release) -> None:
         """Note that an extent's memory was released."""
-        self._held.pop((done.region_id, done.index), None)
-        if not any(region_id == done.region_id for region_id, _ in self._held):
-            self._floors.pop(done.region_id, None)
+        self._set_held((done.region_id, done.index), None)
+        self._review([(done.region_id, done.index)])
 
     def reserved(self, done: Reserve) -> None:
         """Note that an extent is backed. If the target has changed meanwhile, `next_fence` corrects that."""
         extent = done.extent
         self._under_way.discard(extent.key)
         state: Literal["ready", "reserved"] = "ready" if extent.copy_from is None else "reserved"
-        self._held[extent.key] = HeldState(state=state, size_bytes=extent.size_bytes)
+        self._set_held(extent.key, HeldState(state=state, size_bytes=extent.size_bytes))
         # Reserving may have set an older generation at the lender than it had, so it has to be raised again.
         self._floors[extent.region_id] = min(extent.generation, self._floors.get(extent.region_id, extent.generation))
+        self._review([extent.key, *self.wanted_keys([extent.region_id])])
 
     def refused(self, tried: Reserve, error: str) -> None:
         """Note that a reservation has failed. It is reported until the coordinator drops it, and not tried again."""
         extent = tried.extent
         self._under_way.discard(extent.key)
-        if extent.key in self._target:
-            self._held[extent.key] = HeldState(state="failed", size_bytes=extent.size_bytes, error=error)
+        self._set_held(extent.key, HeldState(state="failed", size_bytes=extent.size_bytes, error=error))
+        self._review([extent.key])
 
     def states(self) -> list[tuple[ExtentKey, HeldState]]:
-        """All extents that are ready or failed, sorted, for the next heartbeat."""
+        """All extents that are held or have failed, sorted."""
         return sorted(self._held.items())
+
+    def state_of(self, key: ExtentKey) -> HeldState | None:
+        """The state of one of them."""
+        return self._held.get(key)
+
+    def take_changed(self) -> set[ExtentKey]:
+        """The extents whose state has changed since the last call."""
+        changed, self._changed = self._changed, set()
+        return changed
 
     def regions_held(self) -> dict[str, int]:
         """The number of extents that only this node has, per region name: what they lose when this node leaves."""
@@ -274,3 +285,57 @@ class Holdings:
         for key, wanted in self._target.items():
             if key in self._held and self._held[key].state == "ready" and wanted.copy_from is None and wanted.is_alone:
                 yield wanted
+
+    def _set_target(self, extents: Sequence[WantedExtent], replaced: Sequence[ExtentKey]) -> None:
+        for key in replaced:
+            del self._target[key]
+            self._wanted_keys.pop(key[0], None)
+        for extent in extents:
+            self._target[extent.key] = extent
+            self._wanted_keys.setdefault(extent.region_id, []).append(extent.key)
+        self._review([*replaced, *(extent.key for extent in extents)])
+
+    def _set_held(self, key: ExtentKey, held: HeldState | None) -> None:
+        before, region_id = self._held.pop(key, None), key[0]
+        if held is not None:
+            self._held[key] = held
+        self._changed.add(key)
+        self.reserved_bytes += _memory_bytes(held) - _memory_bytes(before)
+        self._held_counts[region_id] += (held is not None) - (before is not None)
+        if not self._held_counts[region_id]:
+            del self._held_counts[region_id]
+            self._floors.pop(region_id, None)
+
+    def _review(self, keys: Iterable[ExtentKey]) -> None:
+        """Find out which steps are due for these extents."""
+        for key in keys:
+            wanted, held = self._target.get(key), self._reconciled(key)
+            has_memory, is_filling = _memory_bytes(held) > 0, key in self._filling
+            is_unfenced = wanted is not None and self._floors.get(key[0], Generation(0)) < wanted.generation
+            is_missing = wanted is not None and held is None and key not in self._under_way
+            may_fill = wanted is not None and wanted.copy_from is not None and wanted.copy_from.fill
+            _list_if(self._to_release, key, has_memory and wanted is None and not is_filling)
+            _list_if(self._to_fence, key, has_memory and is_unfenced)
+            _list_if(self._to_reserve, key, is_missing and not is_filling)
+            _list_if(self._to_fill, key, may_fill and held is not None and held.state == "reserved")
+
+    def _reconciled(self, key: ExtentKey) -> HeldState | None:
+        """The state of an extent, after the changes that need no step."""
+        wanted, held = self._target.get(key), self._held.get(key)
+        if wanted is None and held is not None and held.state == "failed":
+            self._set_held(key, None)
+        elif wanted is not None and wanted.is_backed and held is None and key not in self._under_way:
+            # The coordinator's log was set back to an older copy. New memory would read as zeros.
+            self._set_held(key, HeldState(state="failed", size_bytes=wanted.size_bytes, error=_RELEASED))
+        return self._held.get(key)
+
+
+def _memory_bytes(held: HeldState | None) -> int:
+    return 0 if held is None or held.state == "failed" else held.size_bytes
+
+
+def _list_if(due: dict[ExtentKey, None], key: ExtentKey, is_due: bool) -> None:
+    if is_due:
+        due.setdefault(key)
+    else:
+        due.pop(key, None)

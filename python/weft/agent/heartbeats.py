@@ -3,21 +3,22 @@ hold.
 
 A heartbeat waits at the coordinator until there is news, so news arrives at once, and an idle node costs one small
 request every three seconds (`BEAT_WAIT_MS` in `api/heartbeat.py`, which coordinators use too). If something changes
-here meanwhile, the waiting heartbeat is cancelled and a new one is sent. Nothing is lost by that, because every reply
-is complete. Uploaded objects are reported by a request of their own, because each put waits for that report, and a
-cancelled heartbeat costs a new connection.
+here meanwhile, the waiting heartbeat is cancelled and a new one is sent. Nothing is lost by that: a heartbeat and its
+reply have all changes since the last reply that arrived. Uploaded objects are reported by a request of their own,
+because each put waits for that report, and a cancelled heartbeat costs a new connection.
 """
 
 import asyncio
 import heapq
 import statistics
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from msgspec import structs
 
 from weft.agent.engines import Engines
 from weft.agent.extent_plan import CopySource, Holdings, WantedExtent
+from weft.agent.extent_report import ExtentReporter
 from weft.agent.extent_worker import ReservationWorker
 from weft.agent.load import LOAD_EVERY_S, Load
 from weft.agent.memory_server import Memory
@@ -39,7 +40,6 @@ from weft.api.heartbeat import (
     PEERS_VERSION,
     BeatBody,
     BeatReply,
-    ExtentReport,
     ExtentSource,
     Lending,
     Observations,
@@ -55,8 +55,8 @@ from weft.dataplane.peer_transports import TransportReport
 from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.errors import WeftError
-from weft.model.followers import ExtentKey
-from weft.model.ids import Generation, Incarnation, NodeId, format_incarnation, parse_incarnation
+from weft.model.followers import ExtentKey, Followers
+from weft.model.ids import Generation, Incarnation, NodeId, RegionId, format_incarnation, parse_incarnation
 from weft.runtime.waiting import wait_for_first
 
 # Small extents are reserved within this time. A heartbeat sent meanwhile would be cancelled, which costs a connection.
@@ -149,9 +149,7 @@ class HeartbeatSender:
         self._directory = Directory()
         self._peers_version, self._known_peers = 0, EndpointList(cluster_name="", endpoints={})
         self._next_wait_ms = BEAT_WAIT_MS
-        self._followed_generation = 0
-        self._unsettled: Set[ExtentKey] = set()
-        """What the last heartbeat has reported."""
+        self._extents = ExtentReporter(holdings, memory)
 
     async def beat(self, wait_ms: int | None = None) -> BeatReply | None:
         """Send a heartbeat and apply the reply. Returns None if something changed here first. Raises request errors.
@@ -198,6 +196,9 @@ class HeartbeatSender:
             await asyncio.wait((asked,))
         if reply.cluster_id != self._cluster_id:
             raise AnotherClusterError
+        if reply.lacks_extents:
+            self._extents.answered(None)
+            return None
         self._reported_changes = offer_changes
         if reply.peers is not None:
             # First, because the reply's tasks copy from these peers.
@@ -284,25 +285,30 @@ class HeartbeatSender:
         self._reservation_worker.changed.set()
 
     async def _apply_reply(self, reply: BeatReply) -> None:
-        wanted = [_wanted(extent) for extent in reply.extents]
         self._next_wait_ms = max(BEAT_WAIT_MS, reply.next_wait_ms)
-        if reply.generation > self._followed_generation:
-            self._followed_generation = reply.generation
-            followers = {(one.region_id, one.index): one.followers for one in reply.extents if one.followers}
-            self._memory.follow(followers, self._report_settled)
-        is_busy = self._holdings.is_reserving
-        if self._holdings.aim(Generation(reply.generation), wanted):
-            self._reservation_worker.wake()
-            if not is_busy:
-                await self._reservation_worker.await_steps(_SHORT_STEPS_S)
+        await self._apply_target(reply)
         if reply.peers is None and reply.endpoints_version != self._endpoints_version:
             self._peers_version = 0
             self._learn(listed := await self._runner.ask(self._directory.refresh(self._coordinator)))
             # A follower may have answered with an older list. Then the next heartbeat asks again.
             self._endpoints_version = listed.version or reply.endpoints_version
 
+    async def _apply_target(self, reply: BeatReply) -> None:
+        holdings, is_busy = self._holdings, self._holdings.is_reserving
+        regions = None if reply.regions is None else [RegionId(region_id) for region_id in reply.regions]
+        followers: dict[ExtentKey, Followers | None] = dict.fromkeys(holdings.wanted_keys(regions))
+        if not holdings.aim(Generation(reply.generation), [_wanted(extent) for extent in reply.extents], regions):
+            self._extents.answered(None)
+            return
+        self._extents.answered(reply.mark)
+        followers |= {(one.region_id, one.index): one.followers for one in reply.extents}
+        self._memory.follow(followers, self._report_settled)
+        self._reservation_worker.wake()
+        if not is_busy and (holdings.behind or holdings.is_reserving):
+            await self._reservation_worker.await_steps(_SHORT_STEPS_S)
+
     def _report_settled(self) -> None:
-        if self._unsettled:
+        if self._extents.unsettled:
             self.send_now()
 
     def _apply_peers(self, changes: PeerChanges) -> None:
@@ -319,24 +325,8 @@ class HeartbeatSender:
         self._rtt_probe.learn(addresses(listed, without=self._node_id))
         self._memory.learn(endpoint_records(listed.endpoints))
 
-    def _extents(self) -> list[ExtentReport]:
-        torn = self._memory.torn_extents()
-        provisional = set(self._memory.provisional_extents())
-        self._unsettled = self._memory.unsettled_extents()
-        return [
-            ExtentReport(
-                region_id=region_id,
-                index=index,
-                state=held.state,
-                error=held.error,
-                torn=torn.get((region_id, index), 0),
-                provisional=(region_id, index) in provisional,
-                unsettled=(region_id, index) in self._unsettled,
-            )
-            for (region_id, index), held in self._holdings.states()
-        ]
-
     def _body(self, wait_ms: int, task_report: TaskReport | None, pool_report: PoolReport | None) -> BeatBody:
+        extents, released = self._extents.report()
         return BeatBody(
             incarnation=format_incarnation(self._incarnation),
             generation=self._holdings.generation,
@@ -347,7 +337,9 @@ class HeartbeatSender:
                 pools=None if pool_report is None else pool_report.pools,
                 seats=None if pool_report is None else pool_report.seats,
                 reserved_bytes=self._holdings.reserved_bytes,
-                extents=self._extents(),
+                extents=extents,
+                since=self._extents.mark,
+                released=released,
                 peers=(peers := self._peers()),
                 unreachable=self._unreachable(),
                 counters=dict(self._memory.counters())

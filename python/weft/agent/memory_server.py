@@ -56,8 +56,8 @@ class Memory(Protocol):
     ) -> None:
         """Fetch the content of a copy from a node that has it. Raises connection errors."""
 
-    def follow(self, followers: Mapping[ExtentKey, Followers], on_settled: Callable[[], None]) -> None:
-        """Forward the writes to these extents of arrays. `on_settled` is called when `unsettled_extents` shrinks."""
+    def follow(self, followers: Mapping[ExtentKey, Followers | None], on_settled: Callable[[], None]) -> None:
+        """Set or remove the followers of these extents. `on_settled` is called when `unsettled_extents` shrinks."""
 
     def unsettled_extents(self) -> Set[ExtentKey]:
         """The extents of sealed and mapped arrays whose other replicas may still differ."""
@@ -168,7 +168,7 @@ class NativeMemory:
         finally:
             stopped.set()
 
-    def follow(self, followers: Mapping[ExtentKey, Followers], on_settled: Callable[[], None]) -> None:
+    def follow(self, followers: Mapping[ExtentKey, Followers | None], on_settled: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()
 
         def tell_loop() -> None:

@@ -58,6 +58,14 @@ HOT_PAGE_BYTES: Final = 4_096
 """The unit of their page numbers, whatever the page size of the machine or the range."""
 
 
+class BeatMark(msgspec.Struct, frozen=True, kw_only=True):
+    """Names a reply, and the heartbeat that it has answered. Only the coordinator interprets it."""
+
+    term: Count
+    report: Count
+    target: Count
+
+
 class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One extent that a node holds, or failed to reserve. A copy is `reserved` until it has the content.
 
@@ -188,7 +196,9 @@ class HotPage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Observations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a node reports. `extents` is always the complete list.
+    """What a node reports. `extents` is the complete list, unless `since` is the mark of the last reply.
+
+    Then it has only those that have changed since the heartbeat that got that reply. `released` are gone since then.
 
     `lend_bytes` is how much the node lends now. `pools` is the complete list of its engine pools; None means that it
     reports none. `draining` means that it is about to leave.
@@ -208,6 +218,8 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     seats: Annotated[list[ReplicaKeyBody], Meta(max_length=POOLS_MAX)] | None = None
     reserved_bytes: Count = 0
     extents: Annotated[list[ExtentReport], Meta(max_length=EXTENTS_REPORTED_MAX)] = []
+    since: BeatMark | None = None
+    released: Annotated[list[tuple[RegionIdText, Count]], Meta(max_length=EXTENTS_REPORTED_MAX)] = []
     peers: Annotated[list[PeerReport], Meta(max_length=REPORT_COUNT_MAX)] = []
     unreachable: Annotated[list[UnreachablePeer], Meta(max_length=REPORT_COUNT_MAX)] | None = None
     counters: Annotated[dict[Text, Count], Meta(max_length=256)] = {}
@@ -300,7 +312,10 @@ class PeerChanges(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
-    """The complete target of the node: it releases every extent that is not listed.
+    """The target of the node: it releases every extent that is not listed.
+
+    If the heartbeat had a mark, `extents` may cover only the `regions` that have changed since. With `lacks_extents`,
+    the coordinator has ignored the heartbeat, the reply says nothing else, and the node must report all extents again.
 
     `generation` grows with every change, by any amount. `lacks_pools` means that the coordinator has no description of
     some pools that the heartbeat names. `next_wait_ms` is how long the next heartbeat should ask to wait. It is longer
@@ -317,6 +332,9 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     position: int
     endpoints_version: int
     extents: list[TargetExtent]
+    regions: list[str] | None = None
+    mark: BeatMark | None = None
+    lacks_extents: bool = False
     store: StoreTarget | None = None
     lacks_pools: bool = False
     next_wait_ms: int = 0

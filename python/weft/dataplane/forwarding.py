@@ -49,7 +49,7 @@ class Forwarder:
         self._server = server
         self._own = own
         self._lock = threading.Lock()
-        self._followers: Mapping[ExtentKey, Followers] = {}
+        self._followers: dict[ExtentKey, Followers] = {}
         self._on_settled: Callable[[], None] = lambda: None
         self._due: dict[ExtentKey, _Due] = {}
         self._running: dict[ExtentKey, _Due] = {}
@@ -60,21 +60,28 @@ class Forwarder:
         self._dispatcher: threading.Thread | None = None
         self._is_closed = False
 
-    def follow(self, followers: Mapping[ExtentKey, Followers], on_settled: Callable[[], None]) -> None:
-        """Set the extents whose first replica this has. Any thread calls `on_settled` when `unsettled` shrinks."""
+    def follow(self, changes: Mapping[ExtentKey, Followers | None], on_settled: Callable[[], None]) -> None:
+        """Set the followers of extents; None if this has not their first replica.
+
+        Any thread calls `on_settled` when `unsettled` shrinks.
+        """
         with self._lock:
-            before, self._followers, self._on_settled = self._followers, followers, on_settled
-            self._uncompared = {key: stripe for key, stripe in self._uncompared.items() if key in followers}
-            for key, now in followers.items():
-                if before.get(key) == now:
+            self._on_settled = on_settled
+            for key, now in changes.items():
+                before = self._followers.get(key)
+                if now is None:
+                    self._followers.pop(key, None)
+                    self._uncompared.pop(key, None)
+                if now is None or now == before:
                     continue
+                self._followers[key] = now
                 # The previous first replica may have forwarded its last bytes to only some of the others.
-                if key in self._uncompared or (key not in before and now.has_content):
+                if key in self._uncompared or (before is None and now.has_content):
                     self._uncompared[key] = 0
                 if key in self._uncompared or key in self._due:
                     self._due[key] = _Due(time.monotonic())
             self._start_due()
-            if followers and self._dispatcher is None:
+            if self._followers and self._dispatcher is None:
                 self._dispatcher = threading.Thread(target=self._dispatch, name="weft backlogs", daemon=True)
                 self._dispatcher.start()
 

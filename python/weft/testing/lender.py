@@ -132,7 +132,7 @@ class LenderDouble:
         """The extents whose last flush was interrupted."""
         return {key: extent.torn for key, extent in self.contents.items() if extent.torn and not extent.is_spoiled}
 
-    def follow(self, followers: Mapping[ExtentKey, Followers], on_settled: Callable[[], None]) -> None:
+    def follow(self, followers: Mapping[ExtentKey, Followers | None], on_settled: Callable[[], None]) -> None:
         """No simulated program indexes an array, so there is nothing to forward."""
 
     def unsettled_extents(self) -> set[ExtentKey]:

@@ -1,17 +1,18 @@
 """POST /nodes/{node_id}/beat: takes in what a node reports, and answers with what the node should hold."""
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from weft.api.heartbeat import PEERS_VERSION, BeatBody, BeatReply, ExtentSource, StoreTarget, TargetExtent
+from weft.api.heartbeat import PEERS_VERSION, BeatBody, BeatMark, BeatReply, ExtentSource, StoreTarget, TargetExtent
 from weft.api.nodes import Done, body_to_stats
 from weft.api.server import Call
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers, outcome_of
 from weft.coordinator.handlers.secret import SecretHandlers
 from weft.coordinator.liveness.distances import Distances
+from weft.coordinator.liveness.extent_exchange import ExtentExchange
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.peer_lists import PeerLists
@@ -24,14 +25,13 @@ from weft.ledger.core.access import check_admitted
 from weft.ledger.core.cluster import existing_cluster
 from weft.ledger.core.extent_replica_plan import held_memory
 from weft.ledger.core.followers import followers_of
-from weft.ledger.core.holdings import AssignedExtent, target_extents, target_generation
+from weft.ledger.core.holdings import AssignedExtent, target_generation
 from weft.ledger.core.lender_reports import LenderReport, is_provisional
 from weft.ledger.core.node import existing_node
 from weft.ledger.core.region import USABLE_STATES
 from weft.model.errors import IncarnationRetired, NodeNotFound, WeftError
 from weft.model.ids import Generation, NodeId, RegionId, format_incarnation, parse_incarnation, parse_node_id
 from weft.model.node import NodeStatus
-from weft.model.region import Replica
 from weft.runtime.telemetry import Metrics
 
 NO_REASON = "the lender gave no reason"
@@ -56,6 +56,8 @@ class HeartbeatHandlers:
     metrics: Metrics
 
     def __post_init__(self) -> None:
+        self._exchange = ExtentExchange()
+        self._writer.listen(self._exchange.on_merged)
         self._count = self.metrics.counter("weft_beats_total", "Heartbeats heard.")
         self.metrics.gauge("weft_beats_waiting", "Heartbeats waiting for an update.", lambda: self._beats.waiting_count)
 
@@ -80,9 +82,14 @@ class HeartbeatHandlers:
 
     async def _beat(self, node_id: NodeId, call: Call) -> BeatReply:
         body = call.body
-        report = self._to_report(body)
+        report, report_serial = self._to_report(body), 0
         self._count.add()
-        seen = body.observations
+        seen, state = body.observations, self._writer.state
+        if node_id in state.nodes:
+            released = ((RegionId(region_id), index) for region_id, index in seen.released)
+            if (whole := self._exchange.complete(state, node_id, report, seen.since, released)) is None:
+                return replace(self._bare_reply(node_id), lacks_extents=True)
+            report, report_serial = whole
         try:
             await self._beats.receive(node_id, report, seen.counters, seen.lend_bytes, seen.draining)
         except WeftError as error:
@@ -116,7 +123,8 @@ class HeartbeatHandlers:
             ignores_endpoints=self._peer_lists.is_large and PEERS_VERSION in seen.counters,
         )
         await self._extents.departure_watch.await_partners(node_id)
-        reply = self._reply(node_id, self._repair.target(node_id) if seen.store is not None else None, lacks_pools)
+        store = self._repair.target(node_id) if seen.store is not None else None
+        reply = self._reply(node_id, seen.since, report_serial, store, lacks_pools)
         if self._peer_lists.is_large and (known := seen.counters.get(PEERS_VERSION)) is not None:
             return replace(reply, peers=self._peer_lists.changes(node_id, known, _sources(reply)))
         return reply
@@ -151,20 +159,40 @@ class HeartbeatHandlers:
         region = self._writer.state.regions.get(region_id)
         return region is not None and region.temporary and region.array is None
 
-    def _reply(self, node_id: NodeId, store: StoreTarget | None, lacks_pools: bool) -> BeatReply:
+    def _bare_reply(self, node_id: NodeId) -> BeatReply:
+        """A reply that changes no region."""
         state = self._writer.state
         cluster, ledger = existing_cluster(state), state.ledger
         assert ledger is not None, "a cluster is founded in a ledger"
-        node = state.nodes.get(node_id)
-        silent = (
-            self._beats.silent() if node is not None and node.reserved_bytes and not node.lend_bytes else frozenset()
-        )
         return BeatReply(
             generation=target_generation(state, node_id),
             cluster_id=ledger.cluster_id.hex(),
             cluster_name=cluster.name,
             position=state.marks.position,
             endpoints_version=state.marks.endpoints_generation,
+            extents=[],
+            regions=[],
+        )
+
+    def _reply(
+        self, node_id: NodeId, since: BeatMark | None, report_serial: int, store: StoreTarget | None, lacks_pools: bool
+    ) -> BeatReply:
+        state = self._writer.state
+        node = state.nodes.get(node_id)
+        silent = (
+            self._beats.silent() if node is not None and node.reserved_bytes and not node.lend_bytes else frozenset()
+        )
+
+        def describe(partner: NodeId) -> Hashable:
+            report = self._beats.reports.get(partner)
+            provisional = None if report is None else report.provisional
+            return self._counts_for(node_id, partner, silent), provisional, state.endpoints.get(partner)
+
+        regions, extents = self._exchange.news(state, node_id, since, describe)
+        return replace(
+            self._bare_reply(node_id),
+            regions=regions,
+            mark=self._exchange.mark(state, node_id, report_serial, extents),
             extents=[
                 TargetExtent(
                     region_id=held.region.region_id,
@@ -177,7 +205,7 @@ class HeartbeatHandlers:
                     is_backed=held.copy is None and held.region.state in USABLE_STATES,
                     followers=followers_of(state, held, node_id),
                 )
-                for held in target_extents(state, node_id)
+                for held in extents
             ],
             store=store,
             lacks_pools=lacks_pools,
@@ -189,22 +217,20 @@ class HeartbeatHandlers:
         )
 
     def _is_alone(self, held: AssignedExtent, node_id: NodeId, silent: frozenset[NodeId]) -> bool:
-        """Whether no other node has what was flushed to an extent, whatever its writer does next.
+        """Whether no other node has what was flushed to an extent, whatever its writer does next."""
+        extent_key = (held.region.region_id, held.extent.index)
+        others = (one for one in held.extent.replicas if self._counts_for(node_id, one.node_id, silent))
+        return all(is_provisional(self._beats.reports, other, extent_key) for other in others)
+
+    def _counts_for(self, node_id: NodeId, other: NodeId, silent: frozenset[NodeId]) -> bool:
+        """Whether a node can rely on another one's replicas.
 
         One that is silent or offline may be gone, and one that lends nothing may be about to stop too.
         """
-        extent_key = (held.region.region_id, held.extent.index)
-        departures = self._extents.departure_watch.departures
-        others = (
-            one
-            for one in held.extent.replicas
-            if one.node_id != node_id and one.node_id not in silent and departures.is_confirmed(node_id, one.node_id)
-        )
-        return all(is_provisional(self._beats.reports, other, extent_key) or not self._stays(other) for other in others)
-
-    def _stays(self, replica: Replica) -> bool:
-        node = self._writer.state.nodes.get(replica.node_id)
-        return node is not None and node.lend_bytes > 0 and node.status is not NodeStatus.OFFLINE
+        node = self._writer.state.nodes.get(other)
+        stays = node is not None and node.lend_bytes > 0 and node.status is not NodeStatus.OFFLINE
+        is_confirmed = self._extents.departure_watch.departures.is_confirmed(node_id, other)
+        return other != node_id and other not in silent and stays and is_confirmed
 
     def _moving(self, node_id: NodeId) -> int:
         """How many extents of a node that lends nothing any more are still moved to others."""

@@ -182,7 +182,7 @@ class RegionHandlers:
         def has_released(node_id: NodeId) -> bool:
             node = self._writer.state.nodes.get(node_id)
             is_current = node is not None and self._beats.holds(node_id, node.generation)
-            return is_current and not self._beats.reports[node_id].mentions(removed.region_id)
+            return is_current and not self._beats.reports[node_id].mentions(removed)
 
         return all(has_released(replica.node_id) for replica in removed.holders())
 

@@ -21,10 +21,9 @@ from weft.api.heartbeat import BEAT_WAIT_MS, Lending
 from weft.coordinator.liveness.stall_detector import StallDetector
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.ledger.core.holdings import target_generation
-from weft.ledger.core.lender_reports import LenderReport, next_command
+from weft.ledger.core.holdings import holds, target_generation
+from weft.ledger.core.lender_reports import LenderReport, awaits_lenders, next_command
 from weft.ledger.core.node import existing_node
-from weft.ledger.core.region import USABLE_STATES
 from weft.ledger.core.silent_nodes import NO_VERDICT, NodeTimeouts, SilenceVerdict, Standing, judge, standing
 from weft.ledger.core.state import Draft
 from weft.model.commands import AdmitBeat
@@ -98,6 +97,8 @@ class Heartbeats:
         self._offline: set[NodeId] = set()
         self._avoided: set[NodeId] = set()
         self._known_at_ms: dict[RegionId, int] = {}
+        self._awaiting: dict[RegionId, None] = {}
+        """The regions that wait for reports of their lenders."""
         self._verdict: tuple[int, SilenceVerdict] = (-1, NO_VERDICT)
         self._waiting: dict[NodeId, asyncio.Future[Ended]] = {}
         self._draining = False
@@ -111,6 +112,7 @@ class Heartbeats:
         for node in self._writer.state.nodes.values():
             self._note_status(node)
         self._known_at_ms = dict.fromkeys(self._writer.state.regions.keys(), self._clock.monotonic_ms())
+        self._awaiting = {one.region_id: None for one in self._writer.state.regions.values() if awaits_lenders(one)}
         self.begin_term()
 
     def begin_term(self) -> None:
@@ -369,9 +371,12 @@ class Heartbeats:
     async def _settle(self, node_id: NodeId, report: LenderReport) -> None:
         """Submit what follows from a report for the regions that the node lends memory to."""
         writer = self._writer
-        for region_id in writer.state.holdings.get(node_id) or ():
+        held = writer.state.holdings.get(node_id) or ()
+        fewer = held if len(held) < len(self._awaiting) else self._awaiting
+        awaiting = {region_id for region_id in fewer if region_id in self._awaiting}
+        for region_id in sorted(awaiting.union(region_id for region_id, _ in report.failed)):
             region = writer.state.regions.get(region_id)
-            if region is None or (region.state in USABLE_STATES and not report.failed):
+            if region is None or not holds(writer.state, node_id, region_id):
                 continue
             command = next_command(writer.state, region, self._reports, self.silent(), self.age_ms(region_id))
             if command is not None:
@@ -424,6 +429,11 @@ class Heartbeats:
         for node_id in draft.nodes.changed:
             if (node := draft.nodes.get(node_id)) is not None:
                 self._note_status(node)
+        for region_id in draft.regions.changed:
+            if (region := draft.regions.get(region_id)) is not None and awaits_lenders(region):
+                self._awaiting[region_id] = None
+            else:
+                self._awaiting.pop(region_id, None)
         self._verdict = (-1, NO_VERDICT)
         if not self._waiting:
             return

@@ -14,14 +14,14 @@ from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
 from weft.coordinator.repair.extent_replicas import Extents
 from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.ledger.core.lender_reports import next_command
+from weft.ledger.core.lender_reports import awaits_lenders, next_command
 from weft.ledger.core.silent_nodes import NODE_SILENT_MS, removable_nodes
 from weft.ledger.core.state import Draft, State
 from weft.model.commands import Command, GiveUpNode
 from weft.model.errors import Rejected
 from weft.model.events import Event
 from weft.model.ids import NodeId, RegionId
-from weft.model.region import Region, RegionState
+from weft.model.region import Region
 from weft.runtime.telemetry import Log
 
 SWEEP_MS: Final = 1_000
@@ -30,8 +30,6 @@ assert SWEEP_MS * 10 <= NODE_SILENT_MS, "a sweep comes at most a tenth of the sh
 STALE_CHECK_MS: Final = 10_000
 """How often silent nodes are looked for in the cloud profile. This is the default of
 ORCHESTRATORD_STALE_CHECK_INTERVAL_SECS."""
-
-_UNSETTLED_STATES = frozenset({RegionState.PLANNED, RegionState.DELETING})
 
 
 class Sweep:
@@ -109,4 +107,4 @@ class Sweep:
 
 
 def _is_unsettled(region: Region) -> bool:
-    return region.state in _UNSETTLED_STATES or (region.temporary and not region.attachment_ids)
+    return awaits_lenders(region) or (region.temporary and not region.attachment_ids)

@@ -18,14 +18,14 @@ from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.repair.extent_moves import Moves
 from weft.coordinator.writer.writer import Writer, internal_cause
-from weft.ledger.core.extent_replica_plan import EXTENT_COPIES_MAX, Seen, due, is_at_rest
+from weft.ledger.core.extent_replica_plan import EXTENT_COPIES_MAX, Seen, due, is_at_rest, keeps_replicas
 from weft.ledger.core.lender_reports import LenderReport
 from weft.ledger.core.replica_count import count_machines
 from weft.ledger.core.state import Draft, State
 from weft.model.commands import Command
 from weft.model.errors import Rejected
 from weft.model.events import Event, ExtentCopied, ExtentReplicaDropped
-from weft.model.ids import NodeId, RegionId
+from weft.model.ids import Incarnation, NodeId, RegionId
 from weft.model.region import Region
 from weft.runtime.interfaces import Clock
 from weft.runtime.telemetry import Metrics
@@ -75,6 +75,8 @@ class Extents:
         # Dictionaries without values instead of sets, because a simulation must be repeatable and a set has no order.
         self._restless: dict[RegionId, None] = {}
         self._failing: dict[RegionId, None] = {}
+        self._fit_nodes: dict[NodeId, Incarnation | None] = {}
+        """The nodes on which every replica could stay when they last changed."""
         self._machines = 0
         self._have_nodes_changed = True
         # Since when the copies of a region have taken no step.
@@ -106,7 +108,7 @@ class Extents:
             if region is None:
                 self._copied.pop(region_id, None)
         for node_id in draft.nodes.changed:
-            self._restless.update(dict.fromkeys(draft.holdings.get(node_id) or ()))
+            self._note_node(draft, node_id)
         self.departure_watch.note(draft, draft.nodes.changed)
         self._have_nodes_changed |= bool(draft.nodes.changed or draft.endpoints.changed)
 
@@ -152,6 +154,17 @@ class Extents:
             return False
         seen = structs.replace(self._seen(), paused=frozenset())
         return not due(self._writer.state, self._regions(self._restless), self._busy(), seen)
+
+    def _note_node(self, draft: Draft, node_id: NodeId) -> None:
+        """Every new region changes its lenders. That is no news for their other regions, unless replicas must move."""
+        node = draft.nodes.get(node_id)
+        if node is None or not keeps_replicas(node):
+            self._fit_nodes.pop(node_id, None)
+        elif node_id in self._fit_nodes and self._fit_nodes[node_id] == node.incarnation:
+            return
+        else:
+            self._fit_nodes[node_id] = node.incarnation
+        self._restless.update(dict.fromkeys(draft.holdings.get(node_id) or ()))
 
     def _note_machines(self, state: State) -> None:
         """Look at the regions with the default number of replicas when that has changed."""

@@ -127,6 +127,12 @@ def is_at_rest(view: View, region: Region) -> bool:
     )
 
 
+def keeps_replicas(node: Node) -> bool:
+    """Whether all replicas on a node may stay there."""
+    is_staying = node.status is not NodeStatus.OFFLINE and not node.drained
+    return is_staying and node.lend_bytes > 0 and node.reserved_bytes <= node.lend_bytes
+
+
 class HeldMemory(msgspec.Struct, frozen=True, kw_only=True):
     """The region memory of a node: extents, bytes, how many can move or are copied, and those without another replica.
 

@@ -6,6 +6,9 @@ should hold). Generations only grow, even when a node leaves and comes back, and
 copy (see `TermGenerations`). So a report from an earlier membership is never mistaken for a current one.
 """
 
+from bisect import bisect_left
+from collections.abc import Iterable
+
 import msgspec
 
 from weft.ledger.core.array_generations import fenced
@@ -35,10 +38,18 @@ def target_generation(view: View, node_id: NodeId) -> Generation:
     return max(own, view.marks.endpoints_generation, view.generations.first)
 
 
-def target_extents(view: View, node_id: NodeId) -> list[AssignedExtent]:
-    """The extents that a node should hold, in order of region and index."""
+def holds(view: View, node_id: NodeId, region_id: RegionId) -> bool:
+    """Whether a part of a region was planned on the running incarnation of a node."""
+    held = view.holdings.get(node_id) or ()
+    at = bisect_left(held, region_id)
+    return held[at : at + 1] == (region_id,)
+
+
+def target_extents(view: View, node_id: NodeId, among: Iterable[RegionId] | None = None) -> list[AssignedExtent]:
+    """The extents that a node should hold, in order of region and index. By default, those of all regions."""
     wanted: list[AssignedExtent] = []
-    for region_id in view.holdings.get(node_id) or ():
+    region_ids = view.holdings.get(node_id) if among is None else [one for one in among if holds(view, node_id, one)]
+    for region_id in region_ids or ():
         region = view.regions.get(region_id)
         if region is None or region.state not in HELD_STATES:
             continue
@@ -58,7 +69,7 @@ def copy_at(region: Region, index: int, node_id: NodeId) -> ExtentCopy | None:
 def holders(view: View, region: Region) -> list[NodeId]:
     """The nodes on which a part of the region was planned and that have not restarted since, in order of id."""
     nodes = {replica.node_id for replica in region.holders()}
-    return sorted(node_id for node_id in nodes if region.region_id in (view.holdings.get(node_id) or ()))
+    return sorted(node_id for node_id in nodes if holds(view, node_id, region.region_id))
 
 
 def touch(draft: Draft, node_id: NodeId) -> None:
@@ -82,34 +93,29 @@ def touch_holders(draft: Draft, region: Region) -> None:
 def add_holdings(draft: Draft, region: Region) -> None:
     """Add a newly planned region to its lenders' holdings and reserved bytes."""
     for replica in region.layout.lenders():
-        held = draft.holdings.get(replica.node_id) or ()
-        draft.holdings.put(replica.node_id, tuple(sorted((*held, region.region_id))))
+        _hold(draft, replica.node_id, region.region_id)
         _charge(draft, replica.node_id, sum(extent.size_bytes for extent in region.layout.extents_of(replica.node_id)))
 
 
 def add_holding(draft: Draft, region: Region, extent: Extent, node_id: NodeId) -> None:
     """Add one more extent of a region to what a node holds."""
-    held = draft.holdings.get(node_id) or ()
-    if region.region_id not in held:
-        draft.holdings.put(node_id, tuple(sorted((*held, region.region_id))))
+    _hold(draft, node_id, region.region_id)
     _charge(draft, node_id, extent.size_bytes)
 
 
 def release_holding(draft: Draft, changed: Region, extent: Extent, node_id: NodeId) -> None:
     """Remove one extent from what a node holds. `changed` is the region without it."""
-    held = draft.holdings.get(node_id) or ()
-    if changed.region_id not in held:
+    if not holds(draft, node_id, changed.region_id):
         return
     _charge(draft, node_id, -extent.size_bytes)
     if not changed.held_by(node_id):
-        _set_holdings(draft, node_id, tuple(other for other in held if other != changed.region_id))
+        _let_go(draft, node_id, changed.region_id)
 
 
 def release_holdings(draft: Draft, region: Region) -> None:
     """Remove a region from its holders' holdings and reserved bytes."""
     for node_id in holders(draft, region):
-        held = draft.holdings.get(node_id) or ()
-        _set_holdings(draft, node_id, tuple(other for other in held if other != region.region_id))
+        _let_go(draft, node_id, region.region_id)
         _charge(
             draft,
             node_id,
@@ -223,13 +229,23 @@ def _is_lost(draft: Draft, extent: Extent) -> bool:
 def _release_replicas(draft: Draft, region: Region, extent: Extent) -> None:
     """Subtract a lost extent's bytes from the holders that still run."""
     for replica in extent.replicas:
-        if region.region_id in (draft.holdings.get(replica.node_id) or ()):
+        if holds(draft, replica.node_id, region.region_id):
             _charge(draft, replica.node_id, -extent.size_bytes)
 
 
-def _set_holdings(draft: Draft, node_id: NodeId, held: tuple[RegionId, ...]) -> None:
-    if held:
-        draft.holdings.put(node_id, held)
+def _hold(draft: Draft, node_id: NodeId, region_id: RegionId) -> None:
+    if not holds(draft, node_id, region_id):
+        held = draft.holdings.get(node_id) or ()
+        at = bisect_left(held, region_id)
+        draft.holdings.put(node_id, (*held[:at], region_id, *held[at:]))
+
+
+def _let_go(draft: Draft, node_id: NodeId, region_id: RegionId) -> None:
+    """Remove a region that the node holds."""
+    held = draft.holdings.get(node_id) or ()
+    at = bisect_left(held, region_id)
+    if len(held) > 1:
+        draft.holdings.put(node_id, held[:at] + held[at + 1 :])
     else:
         draft.holdings.remove(node_id)
 

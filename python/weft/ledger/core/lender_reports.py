@@ -5,7 +5,7 @@ returns the command that follows from them, if any. It may be called after every
 needed: if nothing has changed it returns None, and the command is checked again when it is decided.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -42,9 +42,27 @@ class LenderReport(msgspec.Struct, frozen=True, kw_only=True):
     provisional: frozenset[tuple[RegionId, int]] = frozenset()
     unsettled: frozenset[tuple[RegionId, int]] = frozenset()
 
-    def mentions(self, region_id: RegionId) -> bool:
+    def mentions(self, region: Region) -> bool:
         """Whether the node still holds extents of a region."""
-        return any(held == region_id for held, _ in (*self.ready, *self.reserved))
+        keys = ((region.region_id, extent.index) for extent in region.layout.extents())
+        return any(key in self.ready or key in self.reserved for key in keys)
+
+    def after(self, changes: "LenderReport", released: Iterable[tuple[RegionId, int]]) -> "LenderReport":
+        """The report that follows this one, from one that has only the extents that have changed."""
+        changed = frozenset({*released, *changes.ready, *changes.reserved, *changes.failed})
+        if not changed:
+            return msgspec.structs.replace(self, generation=changes.generation)
+        # Of the many that are ready, each operation makes a copy.
+        ready = self.ready - unready if (unready := (changed - changes.ready) & self.ready) else self.ready
+        return msgspec.structs.replace(
+            changes,
+            ready=ready if changes.ready <= ready else ready | changes.ready,
+            reserved=self.reserved - changed | changes.reserved,
+            failed={key: error for key, error in self.failed.items() if key not in changed} | dict(changes.failed),
+            torn={key: mark for key, mark in self.torn.items() if key not in changed} | dict(changes.torn),
+            provisional=self.provisional - changed | changes.provisional,
+            unsettled=self.unsettled - changed | changes.unsettled,
+        )
 
 
 def is_provisional(reports: Mapping[NodeId, LenderReport], replica: Replica, extent_key: tuple[RegionId, int]) -> bool:
@@ -68,6 +86,11 @@ def is_torn(region: Region, reports: Mapping[NodeId, LenderReport]) -> bool:
 def is_settled(report: LenderReport, region: Region) -> bool:
     """Whether the other replicas have all that a node has of an array."""
     return all(region_id != region.region_id for region_id, _ in report.unsettled)
+
+
+def awaits_lenders(region: Region) -> bool:
+    """Whether its lenders have yet to report that they have reserved or released memory."""
+    return region.state in (RegionState.PLANNED, RegionState.DELETING)
 
 
 def next_command(
@@ -147,7 +170,7 @@ def _next_if_deleting(
         node, report = view.nodes.get(node_id), reports.get(node_id)
         if node is None or report is None or report.incarnation != node.incarnation:
             return None
-        if report.generation < node.generation or report.mentions(region.region_id):
+        if report.generation < node.generation or report.mentions(region):
             return None
         released.append(node_id)
     return FinishRegion(region_id=region.region_id, released=tuple(released))

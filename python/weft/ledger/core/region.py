@@ -14,7 +14,7 @@ import msgspec
 from weft.ledger.core.array_generations import fenced
 from weft.ledger.core.cluster import existing_cluster
 from weft.ledger.core.decision_context import DecisionContext
-from weft.ledger.core.holdings import add_holdings, holders, lose, release_holdings, touch_holders
+from weft.ledger.core.holdings import add_holdings, holders, holds, lose, release_holdings, touch_holders
 from weft.ledger.core.region_placement import Capacity, check_space, plan_layout, space_for
 from weft.ledger.core.replica_count import count_machines, machine_of
 from weft.ledger.core.silent_nodes import is_offline
@@ -212,7 +212,7 @@ def decide_lose_extents(view: View, command: LoseExtents, context: DecisionConte
         if extent.index in command.indices
         and holder in extent.replicas
         and extent.index not in region.lost_extents
-        and region.region_id in (view.holdings.get(command.node_id) or ())
+        and holds(view, command.node_id, region.region_id)
     )
     return (ExtentsLost(region_id=region.region_id, indices=indices, error=command.error),) if indices else ()
 
