@@ -36,7 +36,8 @@ class WantedExtent(Struct, frozen=True, kw_only=True):
     """An extent that the node should hold. `generation` is the lowest attachment generation to accept.
 
     `copy_from` is set while the extent is a copy in the making. `is_alone` says that no other node has the content.
-    `is_backed` says that this node has reported it as ready.
+    `is_backed` says that this node has reported it as ready. With `small_bytes`, only so much of it needs memory.
+    `placed` tells it from earlier extents of its index.
     """
 
     region_id: RegionId
@@ -47,6 +48,13 @@ class WantedExtent(Struct, frozen=True, kw_only=True):
     copy_from: CopySource | None = None
     is_alone: bool = True
     is_backed: bool = False
+    small_bytes: int = 0
+    placed: int = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        """What it takes of the lent memory."""
+        return self.small_bytes or self.size_bytes
 
     @property
     def key(self) -> ExtentKey:
@@ -90,6 +98,7 @@ class HeldState(Struct, frozen=True, kw_only=True):
     state: Literal["ready", "reserved", "failed"]
     size_bytes: int
     error: str | None = None
+    placed: int = 0
 
 
 class SavedHoldings(Struct, frozen=True, kw_only=True):
@@ -124,7 +133,8 @@ class Holdings:
         self._held_counts: Counter[RegionId] = Counter()
         self._changed: set[ExtentKey] = set()
         self._floors: dict[RegionId, Generation] = {}
-        self._under_way: set[ExtentKey] = set()
+        self._under_way: dict[ExtentKey, int] = {}
+        """The running reservations, each with the `placed` of its extent."""
         self._filling: set[ExtentKey] = set()
         # The extents that each kind of step is due for. Unlike sets, dictionaries keep a simulation repeatable.
         self._to_release: dict[ExtentKey, None] = {}
@@ -144,7 +154,8 @@ class Holdings:
         has no attachment that a fence would have to keep out. The exception is a running reservation that is no longer
         wanted, since its memory still has to be released.
         """
-        settled = self.next_fence() is None and self._under_way <= self._target.keys()
+        are_wanted = all(self._is_wanted(key, placed) for key, placed in self._under_way.items())
+        settled = self.next_fence() is None and are_wanted
         return self._target_generation if settled else self._fenced_generation
 
     @property
@@ -160,7 +171,7 @@ class Holdings:
     @property
     def alone_bytes(self) -> int:
         """The memory of extents that only this node has."""
-        return sum(extent.size_bytes for extent in self._alone())
+        return sum(extent.memory_bytes for extent in self._alone())
 
     def save(self) -> SavedHoldings:
         """The state, once no reservation is under way."""
@@ -217,7 +228,8 @@ class Holdings:
     def filled(self, done: Fill) -> None:
         """Note that a copy has its content, unless that was of no use."""
         key = done.extent.key
-        if (held := self._held.get(key)) is not None and held.state == "reserved":
+        held, wanted = self._held.get(key), self._target.get(key)
+        if held is not None and held.state == "reserved" and (wanted is None or wanted.placed == held.placed):
             self._set_held(key, structs.replace(held, state="ready"))
         self.not_filled(done)
 
@@ -234,7 +246,7 @@ class Holdings:
 
     def begin(self, reservation: Reserve) -> None:
         """Note that a reservation has begun. It ends with `reserved` or `refused`."""
-        self._under_way.add(reservation.extent.key)
+        self._under_way[reservation.extent.key] = reservation.extent.placed
         self._review([reservation.extent.key])
 
     def raised(self, done: RaiseGeneration) -> None:
@@ -250,9 +262,9 @@ class Holdings:
     def reserved(self, done: Reserve) -> None:
         """Note that an extent is backed. If the target has changed meanwhile, `next_fence` corrects that."""
         extent = done.extent
-        self._under_way.discard(extent.key)
+        self._under_way.pop(extent.key, None)
         state: Literal["ready", "reserved"] = "ready" if extent.copy_from is None else "reserved"
-        self._set_held(extent.key, HeldState(state=state, size_bytes=extent.size_bytes))
+        self._set_held(extent.key, HeldState(state=state, size_bytes=extent.memory_bytes, placed=extent.placed))
         # Reserving may have set an older generation at the lender than it had, so it has to be raised again.
         self._floors[extent.region_id] = min(extent.generation, self._floors.get(extent.region_id, extent.generation))
         self._review([extent.key, *self.wanted_keys([extent.region_id])])
@@ -260,8 +272,8 @@ class Holdings:
     def refused(self, tried: Reserve, error: str) -> None:
         """Note that a reservation has failed. It is reported until the coordinator drops it, and not tried again."""
         extent = tried.extent
-        self._under_way.discard(extent.key)
-        self._set_held(extent.key, HeldState(state="failed", size_bytes=extent.size_bytes, error=error))
+        self._under_way.pop(extent.key, None)
+        self._set_held(extent.key, _failed(extent, error))
         self._review([extent.key])
 
     def states(self) -> list[tuple[ExtentKey, HeldState]]:
@@ -285,6 +297,9 @@ class Holdings:
         for key, wanted in self._target.items():
             if key in self._held and self._held[key].state == "ready" and wanted.copy_from is None and wanted.is_alone:
                 yield wanted
+
+    def _is_wanted(self, key: ExtentKey, placed: int) -> bool:
+        return key in self._target and self._target[key].placed == placed
 
     def _set_target(self, extents: Sequence[WantedExtent], replaced: Sequence[ExtentKey]) -> None:
         for key in replaced:
@@ -311,23 +326,31 @@ class Holdings:
         for key in keys:
             wanted, held = self._target.get(key), self._reconciled(key)
             has_memory, is_filling = _memory_bytes(held) > 0, key in self._filling
+            is_outdated = held is not None and not self._is_wanted(key, held.placed)
             is_unfenced = wanted is not None and self._floors.get(key[0], Generation(0)) < wanted.generation
             is_missing = wanted is not None and held is None and key not in self._under_way
             may_fill = wanted is not None and wanted.copy_from is not None and wanted.copy_from.fill
-            _list_if(self._to_release, key, has_memory and wanted is None and not is_filling)
+            _list_if(self._to_release, key, has_memory and is_outdated and not is_filling)
             _list_if(self._to_fence, key, has_memory and is_unfenced)
             _list_if(self._to_reserve, key, is_missing and not is_filling)
-            _list_if(self._to_fill, key, may_fill and held is not None and held.state == "reserved")
+            _list_if(self._to_fill, key, may_fill and held is not None and not is_outdated and held.state == "reserved")
 
     def _reconciled(self, key: ExtentKey) -> HeldState | None:
         """The state of an extent, after the changes that need no step."""
         wanted, held = self._target.get(key), self._held.get(key)
-        if wanted is None and held is not None and held.state == "failed":
-            self._set_held(key, None)
-        elif wanted is not None and wanted.is_backed and held is None and key not in self._under_way:
+        if held is not None and held.state == "failed" and not self._is_wanted(key, held.placed):
+            self._set_held(key, held := None)
+        if wanted is not None and wanted.is_backed and held is None and key not in self._under_way:
             # The coordinator's log was set back to an older copy. New memory would read as zeros.
-            self._set_held(key, HeldState(state="failed", size_bytes=wanted.size_bytes, error=_RELEASED))
+            self._set_held(key, _failed(wanted, _RELEASED))
+        elif wanted and held and wanted.placed == held.placed and wanted.memory_bytes > held.size_bytes:
+            # A small extent grows in place.
+            self._set_held(key, structs.replace(held, size_bytes=wanted.memory_bytes))
         return self._held.get(key)
+
+
+def _failed(extent: WantedExtent, error: str) -> HeldState:
+    return HeldState(state="failed", size_bytes=extent.memory_bytes, error=error, placed=extent.placed)
 
 
 def _memory_bytes(held: HeldState | None) -> int:

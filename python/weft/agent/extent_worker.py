@@ -164,7 +164,7 @@ class ReservationWorker:
                 await self._memory.fill_copy(
                     extent.region_id,
                     extent.index,
-                    extent.size_bytes,
+                    extent.memory_bytes,
                     extent.generation,
                     node_id,
                     incarnation,
@@ -192,16 +192,16 @@ class ReservationWorker:
         """Reserve memory for an extent; returns the reason if that fails."""
         extent = step.extent
         free_bytes = self._lend_bytes - self._holdings.reserved_bytes
-        if extent.size_bytes > free_bytes:
+        if extent.memory_bytes > free_bytes:
             # The coordinator may have planned with the lent size of an earlier incarnation, before it heard of this
             # one.
             return (
-                f"{format_size(extent.size_bytes)} exceeds the {format_size(max(0, free_bytes))} that is free of the "
-                f"{format_size(self._lend_bytes)} this node lends"
+                f"{format_size(extent.memory_bytes)} exceeds the {format_size(max(0, free_bytes))} that is free of "
+                f"the {format_size(self._lend_bytes)} this node lends"
             )
         try:
             reserve = self._memory.reserve_extent if extent.copy_from is None else self._memory.reserve_copy
-            await reserve(extent.region_id, extent.index, extent.size_bytes, extent.generation)
+            await reserve(extent.region_id, extent.index, extent.memory_bytes, extent.generation)
         except WeftError as error:
             return str(error)[:ERROR_LENGTH_MAX]
         except Exception as error:

@@ -28,6 +28,7 @@ from weft.model.cache import CacheCounts
 from weft.model.errors import NotSupported
 from weft.model.followers import ExtentKey, Followers
 from weft.model.spilling import obstacle_number
+from weft.model.stripes import STRIPE_BYTES
 
 
 class Memory(Protocol):
@@ -46,7 +47,7 @@ class Memory(Protocol):
         """The object store that is served by the same engine, or None."""
 
     async def reserve_extent(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
-        """Reserve memory for an extent. Raises NoMemory."""
+        """Reserve memory for an extent. One below a stripe can grow to that in place. Raises NoMemory."""
 
     async def reserve_copy(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
         """Reserve memory for a copy of another node's extent. Raises NoMemory."""
@@ -152,10 +153,18 @@ class NativeMemory:
         return self._lender.port
 
     async def reserve_extent(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
-        await asyncio.to_thread(self._lender.reserve_extent, region_id, index, size_bytes, generation)
+        if size_bytes < STRIPE_BYTES:
+            reserve = self._lender.server.reserve_small
+            await asyncio.to_thread(reserve, region_id, index, size_bytes, generation, is_copy=False)
+        else:
+            await asyncio.to_thread(self._lender.reserve_extent, region_id, index, size_bytes, generation)
 
     async def reserve_copy(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
-        await asyncio.to_thread(self._lender.reserve_copy, region_id, index, size_bytes, generation)
+        if size_bytes < STRIPE_BYTES:
+            reserve = self._lender.server.reserve_small
+            await asyncio.to_thread(reserve, region_id, index, size_bytes, generation, is_copy=True)
+        else:
+            await asyncio.to_thread(self._lender.reserve_copy, region_id, index, size_bytes, generation)
 
     async def fill_copy(
         self, region_id: str, index: int, size_bytes: int, generation: int, node_id: str, incarnation: int, torn: int

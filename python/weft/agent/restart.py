@@ -34,8 +34,8 @@ from weft.model.errors import Failed, WeftError
 from weft.model.ids import Incarnation
 from weft.runtime.local_channel import LocalChannel, accept_own_user, listen_locally
 
-FORMAT: Final = 1
-"""Of `State`, including the native description. A later version must still read this one."""
+FORMAT: Final = 2
+"""Of `State`, including the native description. A later version must still read this one, and all before."""
 _PAUSED_S: Final = 4.0
 """How long a lender stays paused for the new process: less than the 5 s that a page fault waits by default."""
 _STORE_S: Final = 20.0
@@ -157,7 +157,7 @@ class Restart:
         with LocalChannel.connect(self._socket_name(cluster_id)) as old:
             if old.peer_user != os.geteuid():
                 raise Failed(f"node {self._settings.name} runs as user {old.peer_user}; replace it as that user")
-            old.send(Request((FORMAT,), self._settings.listen_host), _OLD_PROCESS_S)
+            old.send(Request(tuple(range(1, FORMAT + 1)), self._settings.listen_host), _OLD_PROCESS_S)
             if (refusal := old.receive(Step, _OLD_PROCESS_S).refusal) is not None:
                 raise Failed(f"cannot replace node {self._settings.name}: {refusal}")
             self._servers.open_store()

@@ -10,6 +10,7 @@ from weft.api.fields import Count, Name, NodeIdText, RegionNameText
 from weft.api.regions import RegionInfo
 from weft.api.route import REGION_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
+from weft.model.array_rows import RowHistory
 from weft.model.stripes import REGION_LENDERS_MAX
 
 
@@ -31,7 +32,8 @@ class ArrayGrantBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 class ArrayGrant(msgspec.Struct, frozen=True, kw_only=True):
     """A grant, with the layout in which it is valid. That lists only the copies that writers have to write to.
 
-    `is_current` tells that no other coordinator can have given a newer one.
+    `is_current` tells that no other coordinator can have given a newer one. Extents that wait for their lenders count
+    as lost.
     """
 
     grant: bytes
@@ -40,6 +42,7 @@ class ArrayGrant(msgspec.Struct, frozen=True, kw_only=True):
     region: RegionInfo
     endpoints: dict[str, EndpointInfo]
     is_current: bool = False
+    rows: RowHistory | None = None
 
 
 class PublishBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -62,7 +65,7 @@ ARRAYS: Final[tuple[Route, ...]] = (
         summary="A grant for an array's elements. Lenders reject it once the array is sealed or its layout changes.",
         body=ArrayGrantBody,
         reply=ArrayGrant,
-        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.AttachmentConflict, *WRITE_ERRORS),
+        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.AttachmentConflict, errors.NotYet, *WRITE_ERRORS),
     ),
     Route(
         operation="publish_region",

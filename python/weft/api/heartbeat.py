@@ -266,7 +266,8 @@ class TargetExtent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
     `copy_from` is set if the node has to make a copy of it. `is_alone` says that no other node has its content.
     `is_backed` says that the node has reported it as ready: if the node does not hold it any more, its content is lost.
-    `followers` is set for the first replica of an array's extent.
+    `followers` is set for the first replica of an array's extent. With `small_bytes`, only so much needs memory. If
+    `placed` changes, it is another extent.
     """
 
     region_id: str
@@ -278,6 +279,8 @@ class TargetExtent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     is_alone: bool = True
     is_backed: bool = False
     followers: Followers | None = None
+    small_bytes: int = 0
+    placed: int = 0
 
 
 class CopyOrder(msgspec.Struct, frozen=True, kw_only=True):

@@ -190,7 +190,7 @@ class HeatInfo(msgspec.Struct, frozen=True, kw_only=True):
 class ExtentInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One lender's part of a band. `copies` are replicas in the making; writers write to them too.
 
-    `heat` is set while programs read it over the network.
+    `heat` is set while programs read it over the network. With `small_bytes`, only so much of its stripe is reserved.
     """
 
     index: int
@@ -198,6 +198,12 @@ class ExtentInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replicas: list[ReplicaInfo]
     copies: list[ReplicaInfo] = []
     heat: HeatInfo | None = None
+    small_bytes: int = 0
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that each replica reserves."""
+        return self.small_bytes or self.stripes * STRIPE_BYTES
 
 
 class BandInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -232,7 +238,8 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     `silent` are lenders that are unresponsive. Their part of the region cannot be read until they do. `alias` is the
     name of a shared value, by which its region is found too. `created_by` is `USER@HOST`, as the client reported it.
-    With `interrupted_flush`, it is damaged because it mixes old and new pages.
+    With `interrupted_flush`, it is damaged because it mixes old and new pages. An array is `resizable` from its
+    first resize or repair on.
     """
 
     name: str
@@ -255,6 +262,7 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created_by: str | None = None
     has_default_replicas: bool = False
     interrupted_flush: bool = False
+    resizable: bool = False
 
     @property
     def is_unreachable(self) -> bool:
@@ -327,6 +335,7 @@ def region_info(
         replicas=region.replicas_wanted,
         silent=list(silent),
         interrupted_flush=False,
+        resizable=region.rows is not None,
     )
 
 
@@ -348,6 +357,7 @@ def _extent_info(region: Region, extent: Extent, heat: ExtentHeat | None) -> Ext
     return ExtentInfo(
         index=extent.index,
         stripes=extent.stripes,
+        small_bytes=extent.small_bytes,
         replicas=[_replica_info(replica) for replica in extent.replicas],
         copies=[_replica_info(replica) for replica in copies],
         heat=None if heat is None else HeatInfo(reads_per_s=round(heat.reads_per_s, 1), read_us=round(heat.read_us, 1)),

@@ -6,6 +6,7 @@ document lists the routes in the order of this table.
 
 from typing import Final
 
+from weft.api.array_rows import ARRAY_ROWS
 from weft.api.arrays import ARRAYS
 from weft.api.caches import CACHES
 from weft.api.chain import CHAIN
@@ -41,6 +42,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *RANGES,
     *REGIONS,
     *ARRAYS,
+    *ARRAY_ROWS,
     *ENGINE_NODES,
     *PLACEMENT,
     *OBJECTS,

@@ -86,7 +86,7 @@ def show_region(name: str, cluster: Cluster, as_json: bool) -> None:
         rate = rates.get(extent.index, 0.0)
         table.add_row(
             str(extent.index),
-            format_size(extent.stripes * info.layout.stripe_bytes),
+            format_size(extent.size_bytes),
             _homes(info, extent),
             f"{rate:.0f}",
             "█" * round(_BAR * rate / hottest) if hottest else "",
@@ -164,7 +164,7 @@ def losses_table(regions: Sequence[RegionInfo]) -> Table | None:
             if len(extent.replicas) == 1 and extent.index not in info.lost_extents:
                 losses = alone.setdefault(extent.replicas[0].node_id, {})
                 name = info.alias or info.name
-                losses[name] = losses.get(name, 0) + extent.stripes * info.layout.stripe_bytes
+                losses[name] = losses.get(name, 0) + extent.size_bytes
     if not alone:
         return None
     table = new_table("if this machine fails", "these regions lose")

@@ -17,6 +17,7 @@ from weft.coordinator.chain.member import Member
 from weft.coordinator.chain.requests import format_secret
 from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
+from weft.coordinator.handlers.array_rows import ArrayRowHandlers
 from weft.coordinator.handlers.arrays import ArrayHandlers
 from weft.coordinator.handlers.attachments import AttachmentHandlers
 from weft.coordinator.handlers.caches import CacheHandlers
@@ -608,6 +609,7 @@ class Coordinator:
         )
         return (
             ArrayHandlers(writer, beats, self._lapsed, changes, self._clock, self.keys),
+            ArrayRowHandlers(writer, beats, self._lapsed, reachability, changes),
             AttachmentHandlers(
                 writer, beats, self._leases, self._lapsed, faults, changes, self.keys, self._limits.attach_ms_max
             ),

@@ -32,6 +32,15 @@ class ArrayDescription(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
     def __str__(self) -> str:
         return f"{self.label}[{', '.join(map(str, self.shape))}]" if self.shape else self.label
 
+    @property
+    def rows(self) -> int:
+        """The length of the first axis. An array without axes counts as one row."""
+        return self.shape[0] if self.shape else 1
+
+    def with_rows(self, rows: int) -> "ArrayDescription":
+        """The same with another length."""
+        return msgspec.structs.replace(self, shape=(rows, *self.shape[1:])) if self.shape else self
+
     def header(self) -> bytes:
         """The bytes that precede an array's elements; none for a shared value."""
         if self.descr is None:

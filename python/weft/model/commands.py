@@ -213,6 +213,61 @@ class DropReplica(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     reason: str
 
 
+class ResizeArray(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Set an array's length, or with `appends` add so many rows."""
+
+    name: RegionName
+    region_id: RegionId
+    row_bytes: int
+    rows: int
+    appends: bool = False
+
+
+class ClearRows(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Note that the rows that were removed up to this cut are zero."""
+
+    name: RegionName
+    region_id: RegionId
+    cut_count: int
+
+
+class RewriteRows(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Note that these ranges of rows were written after this cut."""
+
+    name: RegionName
+    region_id: RegionId
+    cut_count: int
+    rows: tuple[tuple[int, int], ...]
+
+
+class ReserveRows(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Give an array the memory to grow to this size. The nodes are as for `PlanRegion`."""
+
+    name: RegionName
+    region_id: RegionId
+    size_bytes: int
+    cut_off: frozenset[NodeId] = frozenset()
+    avoided: frozenset[NodeId] = frozenset()
+
+
+class RepairArray(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Replace an array's lost extents. The nodes are as for `PlanRegion`."""
+
+    name: RegionName
+    region_id: RegionId
+    row_bytes: int
+    cut_off: frozenset[NodeId] = frozenset()
+    avoided: frozenset[NodeId] = frozenset()
+
+
+class SettleExtents(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Confirm the pending extents of this layout, or with an `error` give them up."""
+
+    region_id: RegionId
+    layout_generation: int
+    error: str | None = None
+
+
 class SealRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """End writing to a region."""
 
@@ -454,6 +509,12 @@ Command = (
     | BeginExtentCopy
     | FinishExtentCopy
     | DropReplica
+    | ResizeArray
+    | ClearRows
+    | RewriteRows
+    | ReserveRows
+    | RepairArray
+    | SettleExtents
     | SealRegion
     | UnsealRegion
     | AddReplicas

@@ -12,6 +12,7 @@ import msgspec
 
 from weft.model.access import KnownKey, Rotation
 from weft.model.array import ArrayDescription
+from weft.model.array_rows import RowRanges
 from weft.model.attachment import Closing, Mode
 from weft.model.cache import CacheId, CacheName, LenderList
 from weft.model.constants import LedgerPolicy
@@ -23,7 +24,7 @@ from weft.model.object import ObjectHash
 from weft.model.object_name import FileAttributes, ObjectName
 from weft.model.range import RangeId, RangeKey, RangeMember
 from weft.model.receipt import Claim, Committee, SignedRun
-from weft.model.region import Layout, Replica
+from weft.model.region import Band, Extent, Layout, Replica
 from weft.model.scheduling import Weights
 
 
@@ -217,6 +218,58 @@ class ExtentReplicaDropped(msgspec.Struct, frozen=True, kw_only=True, tag=True, 
     index: int
     node_id: NodeId
     reason: str
+
+
+class ArrayCut(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False, omit_defaults=True):
+    """An array's clients were fenced at this length. Up to `uncleared_rows`, its memory may have removed rows."""
+
+    region_id: RegionId
+    rows: int
+    size_bytes: int
+    uncleared_rows: int = 0
+
+
+class ArrayGrown(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
+    """An array has got the rows from `first_row` up to `rows`, after its cut `cut_count`."""
+
+    region_id: RegionId
+    first_row: int
+    rows: int
+    size_bytes: int
+    cut_count: int
+
+
+class ExtentsPlaced(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False, omit_defaults=True):
+    """An array keeps its first bands, with some extents replaced, and gets new ones. Their lenders are asked.
+
+    `small_bytes` are those of its first extent from now on.
+    """
+
+    region_id: RegionId
+    kept_bands: int
+    replaced: tuple[Extent, ...] = ()
+    added: tuple[Band, ...] = ()
+    small_bytes: int = 0
+
+
+class ExtentsBacked(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
+    """The lenders have reserved an array's pending extents."""
+
+    region_id: RegionId
+
+
+class RowsLost(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
+    """An array is being repaired. The rows in its lost extents stay lost until they are rewritten."""
+
+    region_id: RegionId
+    row_bytes: int
+
+
+class RowsRewritten(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
+    """Lost rows of an array have content again."""
+
+    region_id: RegionId
+    rows: RowRanges
 
 
 class RegionSealed(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
@@ -416,6 +469,12 @@ Event = (
     | ExtentCopyBegun
     | ExtentCopied
     | ExtentReplicaDropped
+    | ArrayCut
+    | ArrayGrown
+    | ExtentsPlaced
+    | ExtentsBacked
+    | RowsLost
+    | RowsRewritten
     | RegionSealed
     | RegionUnsealed
     | ReplicasChanged

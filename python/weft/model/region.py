@@ -12,12 +12,14 @@ and so on, so that all lent memory can be used.
 """
 
 from bisect import bisect_right
+from collections.abc import Collection
 from enum import StrEnum
 from typing import Final, Literal
 
 import msgspec
 
 from weft.model.array import ArrayDescription
+from weft.model.array_rows import RowHistory
 from weft.model.ids import AttachmentId, Generation, Incarnation, NodeId, RegionId, RegionName
 from weft.model.stripes import STRIPE_BYTES
 
@@ -69,12 +71,18 @@ class ExtentCopy(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     is_filling: bool = False
 
 
-class Extent(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """One lender's part of a band, and the nodes that hold it. `index` is unique over the whole region."""
+class Extent(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=True):
+    """One lender's part of a band, and the nodes that hold it. `index` is unique over the whole region.
+
+    With `small_bytes`, only so much of its one stripe is reserved. `placed` is set if it came after the region's plan,
+    and tells it from earlier extents of its index.
+    """
 
     index: int
     stripes: int
     replicas: tuple[Replica, ...]
+    small_bytes: int = 0
+    placed: Generation = Generation(0)
 
     @property
     def primary(self) -> Replica:
@@ -84,7 +92,7 @@ class Extent(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     @property
     def size_bytes(self) -> int:
         """The memory that a holder of this extent reserves."""
-        return self.stripes * STRIPE_BYTES
+        return self.small_bytes or self.stripes * STRIPE_BYTES
 
 
 class ExtentHeat(msgspec.Struct, frozen=True, gc=False):
@@ -108,6 +116,16 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     generation: Generation
     bands: tuple[Band, ...]
 
+    @property
+    def small_bytes(self) -> int:
+        """Those of the first extent, which is the only one that can be small."""
+        return self.bands[0].extents[0].small_bytes
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory of one replica."""
+        return self.small_bytes or (self.bands[-1].first_stripe + self.bands[-1].stripes) * STRIPE_BYTES
+
     def extents(self) -> list[Extent]:
         """Every extent, in order of index."""
         return [extent for band in self.bands for extent in band.extents]
@@ -129,6 +147,7 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
     deleted when its last attachment ends. An `array` has other rules for its floor: see
     `ledger.core.array_generations`. `alias` is the name under which a shared value is published. With
     `has_default_replicas`, `replicas_wanted` follows the number of machines: see `ledger.core.replica_count`.
+    `pending_extents` of an array wait for their lenders, and `rows` is set once it was resized or repaired.
     """
 
     region_id: RegionId
@@ -152,6 +171,16 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
     alias: RegionName | None = None
     created_by: str | None = None
     has_default_replicas: bool = False
+    pending_extents: tuple[int, ...] = ()
+    rows: RowHistory | None = None
+
+    def first_byte_in(self, indices: Collection[int]) -> int:
+        """The lowest offset in these extents; without any, the end of the reserved memory."""
+        for band in self.layout.bands if indices else ():
+            for lane, extent in enumerate(band.extents):
+                if extent.index in indices:
+                    return (band.first_stripe + lane) * STRIPE_BYTES
+        return self.reserved_bytes
 
     def holders(self) -> list[Replica]:
         """Every (node, incarnation) that holds a part or is making a copy of one, once."""

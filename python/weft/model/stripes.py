@@ -6,8 +6,16 @@ STRIPE_BYTES: Final = 2 << 20
 """A huge page, which is the unit in which pages can be installed by moving. `stripes_to_keep.rs` has it too."""
 REGION_LENDERS_MAX: Final = 64
 """Lenders of one region. If all of them have unequal space, its layout has 2,080 extents and takes 300 KB."""
+SMALL_BYTES_MAX: Final = 256 << 10
+"""An array or shared value up to this size reserves pages instead of a stripe. Those cannot spill to a disk."""
+_PAGE_BYTES: Final = 4 << 10
 
 
 def stripes_for(size_bytes: int) -> int:
     """The number of stripes for this many bytes, rounded up."""
     return -(-size_bytes // STRIPE_BYTES)
+
+
+def in_pages(size_bytes: int) -> int:
+    """This many bytes, rounded up to whole pages."""
+    return -(-size_bytes // _PAGE_BYTES) * _PAGE_BYTES

@@ -145,6 +145,17 @@ impl ArrayChannel {
         })
     }
 
+    /// None if no length is `announced`, and a replica of the extent is unresponsive.
+    fn exchange_length(
+        &self,
+        py: Python<'_>,
+        access: &ArrayAccess,
+        extent: usize,
+        announced: Option<u64>,
+    ) -> PyResult<Option<u64>> {
+        self.run(py, |channel| channel.exchange_length(&access.access, extent, announced))
+    }
+
     fn unequal_stripes(&self, py: Python<'_>, access: &ArrayAccess, stripes: Vec<u64>) -> PyResult<Vec<u64>> {
         self.run(py, |channel| channel.unequal_stripes(&access.access, &stripes))
     }

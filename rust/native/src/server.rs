@@ -158,6 +158,22 @@ impl Server {
         py.detach(|| reserve(self.store(), region_id, index, size_bytes, generation)).map_err(errors::refusal)
     }
 
+    /// Reserves the first `small_bytes` of an extent of one stripe.
+    #[pyo3(signature = (region_id, index, small_bytes, generation, *, is_copy))]
+    fn reserve_small(
+        &self,
+        py: Python<'_>,
+        region_id: &str,
+        index: u32,
+        small_bytes: u64,
+        generation: u64,
+        is_copy: bool,
+    ) -> PyResult<()> {
+        py.detach(|| self.fit_caches(small_bytes));
+        py.detach(|| self.store().reserve_small(region_id, index, small_bytes, generation, is_copy))
+            .map_err(errors::refusal)
+    }
+
     /// Stores whole pages of another replica, except where a writer has written since.
     fn fill_extent(
         &self,
@@ -321,7 +337,7 @@ impl Server {
     /// Limits the caches to what the extents leave, with one of this size that is about to be reserved.
     fn fit_caches(&self, coming_bytes: u64) {
         let store = self.store();
-        let held_bytes = coming_bytes + store.list().iter().map(|(_, _, size_bytes, _)| size_bytes).sum::<u64>();
+        let held_bytes = coming_bytes + store.held_bytes();
         store.caches().set_limit(self.lendable_bytes.load(Ordering::Relaxed).saturating_sub(held_bytes) as usize);
     }
 }

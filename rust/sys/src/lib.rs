@@ -49,6 +49,7 @@ pub mod secret_files;
 pub mod shared_mappings;
 pub mod signal;
 pub mod skipped_tests;
+pub mod slots;
 pub mod socket;
 mod spilled_checksums;
 pub mod spin;

@@ -347,7 +347,7 @@ pub struct Mapping {
     base: *mut u8,
     len: usize,
     /// The memfd behind it, or the file on a disk.
-    file: Option<OwnedFd>,
+    pub(crate) file: Option<OwnedFd>,
     /// The same file opened for writing, if it is the memory of an extent.
     pub(crate) writable: Option<OwnedFd>,
     /// Whether the file may be shared with other processes.
@@ -533,7 +533,7 @@ impl Mapping {
         Ok(mapping)
     }
 
-    fn shared(file: OwnedFd, len: usize) -> io::Result<Self> {
+    pub(crate) fn shared(file: OwnedFd, len: usize) -> io::Result<Self> {
         // SAFETY: as in `anonymous`; the descriptor is live for the call.
         let base =
             unsafe { mmap(std::ptr::null_mut(), len, ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED, &file, 0)? };

@@ -120,6 +120,11 @@ impl<'a> Unpacking<'a> {
         (0..self.number::<u64>()?).map(|_| unpack(self)).collect()
     }
 
+    /// Whether all of it was read.
+    pub fn is_finished(&self) -> bool {
+        self.rest.is_empty()
+    }
+
     /// Checks that every field was read.
     pub fn finish(self) -> io::Result<()> {
         self.rest.is_empty().then_some(()).ok_or_else(malformed)

@@ -34,6 +34,8 @@ pub const FEATURE_DUPLEX: u64 = 16;
 pub const FEATURE_POSTCARD: u64 = 32;
 /// Writes may have [`crate::Flags::STRIDED`]. Lenders of 0.5.0 lack it.
 pub const FEATURE_STRIDES: u64 = 64;
+/// Messages of [`crate::LENGTH_TOPIC`] are answered. Lenders of 0.5.0 lack it.
+pub const FEATURE_LENGTHS: u64 = 128;
 
 /// How the explanation of a `tls_mismatch` begins if the client should connect again with derived certificates.
 pub const ENCRYPTION_REQUIRED: &str = "the cluster is encrypted";

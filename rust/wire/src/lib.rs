@@ -40,8 +40,8 @@ pub use forwarding::{FORWARDING_TOPIC, Forwarding};
 pub use grant::{Grant, GrantError, Mode, Rights, grant_key, http_token};
 pub use handshake::{
     ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX,
-    FEATURE_POSTCARD, FEATURE_STRIDES, FEATURES_ALWAYS, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key,
-    ipc_socket, range_version_mismatch, tls_seed,
+    FEATURE_LENGTHS, FEATURE_POSTCARD, FEATURE_STRIDES, FEATURES_ALWAYS, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC,
+    hello_key, ipc_socket, range_version_mismatch, tls_seed,
 };
 pub use header::{Flags, HEADER_BYTES, Header, Kind, MAGIC};
 pub use item::{ITEM_BYTES, Item};
@@ -52,7 +52,7 @@ pub use range::{RANGE_BYTES, Range, decode_ranges, total_bytes};
 pub use reader::Reader;
 pub use secret::{cluster_of_secret, from_hex, serial_of_secret};
 pub use stride::Stride;
-pub use stripes_to_keep::{STRIPE_BYTES, STRIPE_DIGEST_TOPIC, Unflushed, UnflushedExtents};
+pub use stripes_to_keep::{LENGTH_TOPIC, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, Unflushed, UnflushedExtents};
 pub use wire_error::WireError;
 
 /// The version that this crate supports.

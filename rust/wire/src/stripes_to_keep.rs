@@ -16,6 +16,10 @@ pub const STRIPE_BYTES: u64 = 2 << 20;
 /// 64-bit digest. Without a stripe it is empty, and only confirms that the grant is current.
 pub const STRIPE_DIGEST_TOPIC: u64 = 0x5752_44f4;
 
+/// The topic of a message in the same format that names one extent of an array. Its "stripes" are none, or the low and the high half
+/// of a length that it announces. The answer is the greatest that was announced under the grant's generation, in 64 bits.
+pub const LENGTH_TOPIC: u64 = 0x5752_44f6;
+
 /// What a writer asks of its lender. The value is the message's topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]

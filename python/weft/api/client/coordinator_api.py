@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
+from weft.api.array_rows import MEMORY_WAIT_MS, ClearedBody, RepairBody, ResizeBody, Resized, RewrittenBody
 from weft.api.arrays import ArrayGrant, ArrayGrantBody, PublishBody
 from weft.api.caches import CacheBody, CacheDeletedBody, CacheInfo, CacheList
 from weft.api.chain import ChainStatus
@@ -250,6 +251,22 @@ class CoordinatorApi:
     def add_replicas(self, name: str, replicas: int) -> Flow[RegionInfo]:
         """Raise a region's number of replicas. Raises CapacityExceeded."""
         return self._ask("add_replicas", RegionInfo, None, name, body=ReplicasBody(replicas=replicas))
+
+    def resize_array(self, name: str, body: ResizeBody) -> Flow[Resized]:
+        """Set an array's length, or take rows at its end. A repeated attempt takes them only once."""
+        return self._ask("resize_array", Resized, None, name, body=body, wait_ms=MEMORY_WAIT_MS)
+
+    def report_cleared_rows(self, name: str, body: ClearedBody) -> Flow[Done]:
+        """Let an array grow again after its removed rows were zeroed."""
+        return self._ask("report_cleared_rows", Done, None, name, body=body)
+
+    def repair_array(self, name: str, body: RepairBody) -> Flow[Done]:
+        """Replace an array's lost extents."""
+        return self._ask("repair_array", Done, None, name, body=body, wait_ms=MEMORY_WAIT_MS)
+
+    def report_rewritten_rows(self, name: str, body: RewrittenBody) -> Flow[Done]:
+        """Let lost rows be read again."""
+        return self._ask("report_rewritten_rows", Done, None, name, body=body)
 
     def grant_array(self, name: str, body: ArrayGrantBody) -> Flow[ArrayGrant]:
         """A grant for the elements of an array. Giving up a failed lender waits for the heartbeats of the others."""

@@ -13,18 +13,18 @@ from typing import IO, Any, Self
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-from weft.client.arrays.assigned_value import broadcast_value
-from weft.client.arrays.copying import progress, read_masked, read_selection, write_selection
-from weft.client.arrays.indexing import Selection, leading_mask, select
+from weft.client.arrays.copying import progress
+from weft.client.arrays.elements import Elements
 from weft.client.arrays.keep_alive import KeepAlive
-from weft.client.arrays.local_memory import local_array
 from weft.client.arrays.local_view import local_view
+from weft.client.arrays.lost_rows import all_lost
 from weft.client.arrays.lost_writes import refuse_if_written
+from weft.client.arrays.opening import ShapeLike, lengths_of
 from weft.client.arrays.reductions import ArrayReductions
-from weft.client.arrays.spans import is_dense_mask
+from weft.client.arrays.resizing import Resizer
 from weft.client.connection.session import Session
 from weft.client.fixed_attributes import FixedAttributes
-from weft.client.formats.blocks import BlockSource, Index, bytes_of, read_blocks
+from weft.client.formats.blocks import BlockSource, Index, read_blocks
 from weft.client.formats.element_types import as_tensor, dtype_of
 from weft.client.formats.location import Location, PathOrUrl
 from weft.client.formats.saving import counted, producer, suffix_of
@@ -32,7 +32,7 @@ from weft.client.objects.file_target import write_all
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.model.array import ArrayDescription
-from weft.model.errors import BadArgument, RegionNotFound
+from weft.model.errors import BadArgument, PageUnavailable, RegionNotFound
 from weft.model.sizes import format_size
 
 
@@ -59,7 +59,8 @@ class Array(ArrayReductions, FixedAttributes):
         self._description = description
         self._keep_alive = keep_alive
         self._dtype = dtype_of(description.descr)
-        self._header_bytes = len(description.header())
+        self._elements = Elements(link, description, self._dtype)
+        self._resizer = Resizer(self._elements)
 
     @property
     def name(self) -> str:
@@ -68,8 +69,8 @@ class Array(ArrayReductions, FixedAttributes):
 
     @property
     def shape(self) -> tuple[int, ...]:
-        """The length of each axis."""
-        return self._description.shape
+        """The length of each axis. This asks a lender, so it shows what others have appended."""
+        return self._elements.tracker.latest().shape if self.ndim else ()
 
     @property
     def dtype(self) -> np.dtype[Any]:
@@ -79,7 +80,7 @@ class Array(ArrayReductions, FixedAttributes):
     @property
     def ndim(self) -> int:
         """The number of axes."""
-        return len(self.shape)
+        return len(self._description.shape)
 
     @property
     def size(self) -> int:
@@ -100,6 +101,11 @@ class Array(ArrayReductions, FixedAttributes):
             raise RegionNotFound(f"array {self.name!r} was deleted, and its name was reused", region=self.name)
         return Region(session, info)
 
+    @property
+    def lost_rows(self) -> list[slice]:
+        """The rows whose content is lost, in order. Reading them raises until they are repaired and assigned."""
+        return [slice(*bounds) for bounds in all_lost(self._elements.tracker.refreshed(), self._dtype.itemsize)]
+
     def read(self, index: Any = ..., *, out: NDArray[Any] | None = None) -> Any:
         """Return `self[index]`.
 
@@ -115,18 +121,7 @@ class Array(ArrayReductions, FixedAttributes):
         >>> cluster.array("counts", data=[1, 2, 3]).read([2, 0], out=np.empty(2, "i8"))
         array([3, 1])
         """
-        if (mask := leading_mask(index, self.shape)) is not None:
-            count, row_shape = int(np.count_nonzero(mask)), self.shape[mask.ndim :]
-            row_bytes = math.prod(row_shape) * self._dtype.itemsize
-            if is_dense_mask(self._link, count, mask.size, row_bytes):
-                result = self._result(out, (count, *row_shape))
-                read_masked(self._link, self._header_bytes, mask, row_bytes, bytes_of(result))
-                return result
-        selection = self._select(index)
-        result = self._result(out, selection.shape)
-        if result.size:
-            read_selection(self._link, selection, bytes_of(result))
-        return result[()] if selection.is_scalar and out is None else result
+        return self._elements.read(index, out)
 
     def tensor(self, index: Any = ...) -> Any:
         """Return `self[index]` as a PyTorch tensor. Unlike `torch.from_numpy`, this takes bfloat16 and float8.
@@ -167,6 +162,77 @@ class Array(ArrayReductions, FixedAttributes):
                 target.write(counted(producer(self.name, source, suffix_of(target)), advance))
             else:
                 counted(producer(self.name, source, ".npy"), advance)(partial(write_all, file))
+
+    def append(self, rows: Any) -> int:
+        """Add rows at the end, and return the position of the first. Concurrent appends never interleave.
+
+        Args:
+            rows: An array that agrees in all axes but the first. It is cast as in an assignment.
+
+        Raises:
+            ValueError: The shapes do not agree.
+            ArrayTooLarge: The pool has no space for the rows.
+            RegionSealed: The array is sealed.
+            RegionNotReady: It has lost rows, and was not repaired.
+
+        >>> x = cluster.array("log", shape=(0, 2), dtype="i8")
+        >>> x.append([[1, 2], [3, 4]]), x.append([[5, 6]]), x.shape
+        (0, 2, (3, 2))
+        """
+        return self._resizer.append(rows)
+
+    def resize(self, shape: ShapeLike) -> None:
+        """Change the length of the first axis. New rows are zero, and no data is copied.
+
+        Args:
+            shape: The new shape, whose other axes must stay as they are.
+
+        Raises:
+            BadArgument: Another axis differs.
+            ArrayTooLarge: The pool has no space for the rows.
+            RegionSealed: The array is sealed.
+            RegionNotReady: It has lost rows, and was not repaired.
+
+        >>> x = cluster.array("counts", data=[1, 2, 3])
+        >>> x.resize(2)
+        >>> x.resize(4)
+        >>> x[:]
+        array([1, 2, 0, 0])
+        """
+        lengths, others = lengths_of(shape), self._description.shape[1:]
+        if not self.ndim or len(lengths) != self.ndim or lengths[1:] != others:
+            raise BadArgument(
+                f"only the first axis of {self.name!r} can be resized, and {lengths} does not agree with {self.shape}"
+            )
+        self._resizer.resize(lengths[0])
+
+    def repair(self) -> list[slice]:
+        """Give a damaged array memory again, and return `lost_rows`. A sealed one is unsealed.
+
+        Those rows raise PageUnavailable until whole rows are assigned to them.
+
+        Raises:
+            PageUnavailable: A part is only on an unresponsive lender. It counts as lost once that node is removed.
+            ArrayTooLarge: The pool has no space for the lost part.
+            RegionInUse: A program has the array mapped.
+
+        >>> cluster.array("counts", data=[1, 2, 3]).repair()
+        []
+        """
+        region = self.region
+        if region.info.lost_extents:
+            if region.sealed:
+                region.unseal()
+            self._resizer.repair()
+        elif region.info.is_unreachable:
+            nodes = " and ".join(region.info.silent)
+            raise PageUnavailable(
+                f"a part of {self.name!r} is unreachable and may return: {nodes} does not respond; to give it up, run "
+                "`weft node remove NAME --force`, and repair again",
+                region=self.name,
+                reason="a lender does not respond",
+            )
+        return self.lost_rows
 
     def seal(self) -> Self:
         """Make the array read-only: later assignments raise RegionSealed. Reconciles the replicas.
@@ -210,7 +276,9 @@ class Array(ArrayReductions, FixedAttributes):
         >>> cluster.array("counts", data=[1, 2, 3]).seal().map().tolist()
         [1, 2, 3]
         """
-        return local_view(self._link.session, self.region, "read", self._dtype, self.shape, local)
+        region = self.region
+        assert region.info.array is not None, "it is an array"
+        return local_view(self._link.session, region, "read", self._dtype, region.info.array.shape, local)
 
     def delete(self, *, force: bool = False) -> None:
         """Delete the array.
@@ -234,10 +302,7 @@ class Array(ArrayReductions, FixedAttributes):
         return self.read(index)
 
     def __setitem__(self, index: Any, value: Any) -> None:
-        selection = self._select(index)
-        value = broadcast_value(value, self._dtype, selection)
-        if value.size:
-            write_selection(self._link, selection, value, self._dtype)
+        self._elements.write(index, value)
 
     def __getitems__(self, indices: Sequence[int]) -> list[Any]:
         """For PyTorch's `DataLoader`: the rows of a batch, in one round trip."""
@@ -263,7 +328,9 @@ class Array(ArrayReductions, FixedAttributes):
         return _unpickle, (connect, arguments, tuple(self._link.key), self._description)
 
     def __repr__(self) -> str:
-        return f"<Array {self.name!r}, shape {self.shape}, {self._dtype}, {format_size(self.nbytes)}>"
+        shape = self.shape
+        size = format_size(math.prod(shape) * self._dtype.itemsize)
+        return f"<Array {self.name!r}, shape {shape}, {self._dtype}, {size}>"
 
     def _repr_html_(self) -> str:
         facts = {"shape": self.shape, "dtype": self._dtype, "size": format_size(self.nbytes)}
@@ -277,22 +344,6 @@ class Array(ArrayReductions, FixedAttributes):
         if not hasattr(file, "write"):
             file = Path(f"{os.fsdecode(file).removesuffix('.npy')}.npy").absolute()
         self.save(file)
-
-    def _result(self, out: NDArray[Any] | None, shape: tuple[int, ...]) -> NDArray[Any]:
-        return local_array(shape, self._dtype, self.name) if out is None else _checked(out, shape, self._dtype)
-
-    def _select(self, index: Any) -> Selection:
-        return select(index, self.shape, self._dtype.itemsize, self._header_bytes)
-
-
-def _checked(out: NDArray[Any], shape: tuple[int, ...], dtype: np.dtype[Any]) -> NDArray[Any]:
-    if not isinstance(out, np.ndarray):
-        raise TypeError(f"out must be a numpy.ndarray, not {type(out).__name__}")
-    if (out.shape, out.dtype) != (shape, dtype):
-        raise BadArgument(f"out must have shape {shape} and dtype {dtype}, not {out.shape} and {out.dtype}")
-    if not (out.flags.c_contiguous and out.flags.writeable):
-        raise BadArgument("out must be C-contiguous and writable; pass numpy.empty(shape, dtype)")
-    return out
 
 
 @lru_cache(LINKS_MAX)

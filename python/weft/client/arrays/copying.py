@@ -11,9 +11,9 @@ from numpy.typing import NDArray
 
 from weft.client.arrays.assigned_value import contiguous_parts, repeated_bytes
 from weft.client.arrays.indexing import Axis, Selection
+from weft.client.arrays.pinned_link import Link
 from weft.client.arrays.spans import SpanReader, has_dense_runs
 from weft.client.formats.blocks import bytes_of
-from weft.client.regions.array_link import ArrayLink
 from weft.client.regions.worker_exit import is_multiprocessing_child
 
 _PART_BYTES_MIN: Final = 64 << 20
@@ -27,7 +27,7 @@ _SHOWN_BYTES_MIN: Final = 256 << 20
 Advance = Callable[[int], object]
 
 
-def read_selection(link: ArrayLink, selection: Selection, into: NDArray[np.uint8]) -> None:
+def read_selection(link: Link, selection: Selection, into: NDArray[np.uint8]) -> None:
     """Fill `into` with the selected bytes."""
     with progress(f"reading {link.key.name}", len(into)) as advance:
         if has_dense_runs(link, selection):
@@ -36,13 +36,13 @@ def read_selection(link: ArrayLink, selection: Selection, into: NDArray[np.uint8
             _read_runs(link, selection.base, selection.axes, selection.run_bytes, into, advance)
 
 
-def read_masked(link: ArrayLink, base: int, mask: NDArray[np.bool_], run_bytes: int, into: NDArray[np.uint8]) -> None:
+def read_masked(link: Link, base: int, mask: NDArray[np.bool_], run_bytes: int, into: NDArray[np.uint8]) -> None:
     """Fill `into` with those of the consecutive runs from `base` on that a dense mask selects."""
     with progress(f"reading {link.key.name}", len(into)) as advance:
         SpanReader(link, partial(_read_runs, link), run_bytes, advance).read_masked(base, mask.reshape(-1), into)
 
 
-def write_selection(link: ArrayLink, selection: Selection, value: NDArray[Any], dtype: np.dtype[Any]) -> None:
+def write_selection(link: Link, selection: Selection, value: NDArray[Any], dtype: np.dtype[Any]) -> None:
     """Write a value of the selection's shape as `dtype`."""
     ranges, run_bytes, size_bytes = selection.ranges, selection.run_bytes, value.size * dtype.itemsize
     with progress(f"writing {link.key.name}", size_bytes) as advance:
@@ -76,7 +76,7 @@ def progress(label: str, size_bytes: int) -> AbstractContextManager[Advance]:
 
 
 def _read_runs(
-    link: ArrayLink,
+    link: Link,
     base: int,
     axes: Sequence[Axis],
     run_bytes: int,
@@ -88,7 +88,7 @@ def _read_runs(
         advance(end)
 
 
-def _parts(link: ArrayLink, size_bytes: int, run_bytes: int) -> Iterator[tuple[int, int]]:
+def _parts(link: Link, size_bytes: int, run_bytes: int) -> Iterator[tuple[int, int]]:
     """The start and end of each part of a selection, sized by the bandwidth so far."""
     start = 0
     while start < size_bytes:

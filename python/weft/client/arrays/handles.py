@@ -17,7 +17,7 @@ from weft.client.formats.element_types import numpy_dtype
 from weft.client.formats.sliceable import sliceable_source
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Region
-from weft.model.errors import AttachmentConflict, BadArgument, RegionSealed
+from weft.model.errors import AttachmentConflict, BadArgument, NotYet, RegionSealed
 from weft.model.region import Replicas
 
 
@@ -45,9 +45,9 @@ def open_array(
     if info.state != "ready":
         info = session.ask(session.coordinator.ready_region(name))
     header = description.header()
-    if shape is not None and info.state == "ready" and not info.sealed:
+    if shape is not None and info.state == "ready" and not info.sealed and not info.resizable:
         # Its creator may have died before this. If it cannot be written now, `seal` writes the header.
-        with suppress(RegionSealed, AttachmentConflict):
+        with suppress(RegionSealed, AttachmentConflict, NotYet):
             writer = ArrayLink(session, link.key, brief=True) if is_new else link
             writer.write((0, [], len(header)), 0, memoryview(header))
     return Array(link, description, keep_alive)

@@ -7,6 +7,7 @@ common shape takes their place in the result if they are adjacent, and comes fir
 import math
 import operator
 from collections.abc import Iterator
+from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -29,10 +30,22 @@ class Strided(NamedTuple):
 
 
 Axis = Strided | NDArray[np.int64]
+Positions = range | NDArray[np.integer[Any]]
+
+
+class LengthUse(Enum):
+    """How an index depends on the length of the first axis, as long as it is valid."""
+
+    NONE = auto()
+    TO_END = auto()
+    FROM_END = auto()
 
 
 class Selection(NamedTuple):
-    """What an index selects. Each of the `axes` is strided, or lists the offsets of the index arrays' positions."""
+    """What an index selects. Each of the `axes` is strided, or lists the offsets of the index arrays' positions.
+
+    `rows` are its positions on the first axis.
+    """
 
     shape: tuple[int, ...]
     is_scalar: bool
@@ -40,6 +53,8 @@ class Selection(NamedTuple):
     base: int
     axes: list[Axis]
     run_bytes: int
+    rows: Positions
+    length_use: LengthUse
 
     @property
     def ranges(self) -> Ranges:
@@ -51,8 +66,9 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
     """What `index` selects of a C-ordered array that begins at byte `base`. Raises IndexError as NumPy does."""
     if type(index) is int and shape:
         row_bytes = itemsize * math.prod(shape[1:])
-        first = base + _position(index, 0, shape[0]) * row_bytes
-        return Selection(shape[1:], len(shape) == 1, False, first, [], row_bytes)
+        row, use = _position(index, 0, shape[0]), LengthUse.FROM_END if index < 0 else LengthUse.NONE
+        first = base + row * row_bytes
+        return Selection(shape[1:], len(shape) == 1, False, first, [], row_bytes, range(row, row + 1), use)
     items = [_item(item) for item in (index if isinstance(index, tuple) else (index,))]
     is_scalar = len(items) == len(shape) and all(isinstance(item, int) for item in items)
     has_arrays = any(isinstance(item, np.ndarray) for item in items)
@@ -60,7 +76,10 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
     strided: list[Strided] = []
     listed: list[tuple[NDArray[Any], int | None]] = []
     advanced_axes: list[tuple[int, int]] = []
+    first_item = None
     for number, item, axis in _with_axes(items, len(shape)):
+        if axis == 0 and _axes_of(item):
+            first_item = item
         if item is None:
             strided.append(Strided(1, 0))
         elif isinstance(item, slice):
@@ -80,7 +99,7 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
         result_axis = advanced_axes[0][1] if advanced_axes[-1][0] - advanced_axes[0][0] == len(advanced_axes) - 1 else 0
         axes.insert(result_axis, offsets.reshape(-1))
         result[result_axis:result_axis] = offsets.shape
-    return Selection(tuple(result), is_scalar, has_arrays, base, *_merged(axes, itemsize))
+    return Selection(tuple(result), is_scalar, has_arrays, base, *_merged(axes, itemsize), *_rows(first_item, shape))
 
 
 def leading_mask(index: object, shape: tuple[int, ...]) -> NDArray[np.bool_] | None:
@@ -111,13 +130,7 @@ def _item(item: Any) -> Any:
 
 def _with_axes(items: list[Any], ndim: int) -> Iterator[tuple[int, Any, int]]:
     """Each item with its number in the index and its first axis. Axes that the index leaves out get whole slices."""
-
-    def axes_of(item: Any) -> int:
-        if item is None or item is Ellipsis:
-            return 0
-        return item.ndim if isinstance(item, np.ndarray) and item.dtype.kind == "b" else 1
-
-    ellipses, indexed = sum(item is Ellipsis for item in items), sum(map(axes_of, items))
+    ellipses, indexed = sum(item is Ellipsis for item in items), sum(map(_axes_of, items))
     if ellipses > 1:
         raise IndexError("an index can only have a single ellipsis ('...')")
     if indexed > ndim:
@@ -126,7 +139,38 @@ def _with_axes(items: list[Any], ndim: int) -> Iterator[tuple[int, Any, int]]:
     for number, item in enumerate(items if ellipses else [*items, Ellipsis]):
         for one in [slice(None)] * (ndim - indexed) if item is Ellipsis else [item]:
             yield number, one, axis
-            axis += axes_of(one)
+            axis += _axes_of(one)
+
+
+def _axes_of(item: Any) -> int:
+    if item is None or item is Ellipsis:
+        return 0
+    return item.ndim if isinstance(item, np.ndarray) and item.dtype.kind == "b" else 1
+
+
+def _rows(item: Any, shape: tuple[int, ...]) -> tuple[Positions, LengthUse]:
+    """What the valid item for the first axis selects. An array without axes has none, and counts as one row."""
+    if item is None:
+        return range(1), LengthUse.NONE
+    length = shape[0]
+    if isinstance(item, int):
+        return range(item % length, item % length + 1), LengthUse.FROM_END if item < 0 else LengthUse.NONE
+    if isinstance(item, slice):
+        return range(*item.indices(length)), _slice_use(item, length)
+    if item.dtype.kind == "b":
+        return item.nonzero()[0], LengthUse.TO_END
+    if item.size and item.min() < 0:
+        return item.astype(np.int64) % max(1, length), LengthUse.FROM_END
+    return item, LengthUse.NONE
+
+
+def _slice_use(item: slice, length: int) -> LengthUse:
+    start, stop = (None if bound is None else operator.index(bound) for bound in (item.start, item.stop))
+    if (start or 0) < 0 or (stop or 0) < 0:
+        return LengthUse.FROM_END
+    if item.step is not None and operator.index(item.step) < 0:
+        return LengthUse.FROM_END if start is None or start >= length else LengthUse.NONE
+    return LengthUse.TO_END if stop is None or stop > length else LengthUse.NONE
 
 
 def _position(position: int, axis: int, length: int) -> int:

@@ -19,8 +19,6 @@ from weft.client.regions.temporary_regions import with_space
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import ArrayTooLarge, BadArgument, CapacityExceeded, RegionExists, RegionNotFound, RegionNotReady
 from weft.model.region import Replicas
-from weft.model.sizes import format_size
-from weft.model.stripes import STRIPE_BYTES
 
 ShapeLike = SupportsIndex | Iterable[SupportsIndex]
 
@@ -102,14 +100,11 @@ def _plan(
     try:
         return with_space(session, lambda: session.ask(plan()))
     except CapacityExceeded as error:
-        note = f". Every array and shared value takes at least {format_size(STRIPE_BYTES)}, so combine small ones"
-        message = f"cannot allocate {description}: {error.message}{note if size_bytes < STRIPE_BYTES else ''}"
-        raise ArrayTooLarge(message, **error.facts) from None
+        raise ArrayTooLarge(f"cannot allocate {description}: {error.message}", **error.facts) from None
 
 
-def _normalized(shape: ShapeLike, dtype: DTypeLike | None) -> tuple[np.dtype[Any], tuple[int, ...]]:
-    """The dtype and shape that `numpy.zeros` would give: the dimensions of a subarray dtype move to the shape."""
-    element = np.dtype(dtype)
+def lengths_of(shape: ShapeLike) -> tuple[int, ...]:
+    """A shape as NumPy takes it."""
     try:
         lengths = tuple(map(operator.index, shape)) if isinstance(shape, Iterable) else (operator.index(shape),)
     except TypeError:
@@ -119,6 +114,12 @@ def _normalized(shape: ShapeLike, dtype: DTypeLike | None) -> tuple[np.dtype[Any
         ) from None
     if any(length < 0 for length in lengths):
         raise BadArgument(f"negative dimensions are not allowed, and the shape is {lengths}")
+    return lengths
+
+
+def _normalized(shape: ShapeLike, dtype: DTypeLike | None) -> tuple[np.dtype[Any], tuple[int, ...]]:
+    """The dtype and shape that `numpy.zeros` would give: the dimensions of a subarray dtype move to the shape."""
+    element, lengths = np.dtype(dtype), lengths_of(shape)
     if (axes := len(lengths + element.shape)) > _AXES_MAX:
         raise BadArgument(f"an array can have at most {_AXES_MAX} axes, not {axes}; merge some of them")
     return element.base, lengths + element.shape
@@ -133,6 +134,9 @@ def _checked(info: RegionInfo, name: str, shape: tuple[int, ...] | None, dtype: 
     stored = dtype_of(found.descr)
     if len(found.header()) + stored.itemsize * math.prod(found.shape) != info.size_bytes:
         raise BadArgument(f"region {name!r} has {info.size_bytes} bytes, which is not the size of {found}; delete it")
+    if shape and info.resizable:
+        # Workers create or open it with the same call, whatever others have appended.
+        shape = (found.rows, *shape[1:])
     if shape not in (None, found.shape) or (dtype is not None and np.dtype(dtype) != stored):
         wanted = (
             f"shape {found.shape if shape is None else shape} and dtype {stored if dtype is None else np.dtype(dtype)}"

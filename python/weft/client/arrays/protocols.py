@@ -50,7 +50,9 @@ def _reflected(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]
 
 def _in_place(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
     def update(self: Any, other: Any) -> Any:
-        self[...] = function(*_locals((self, other)))
+        result = function(*_locals((self, other)))
+        # Not the rows that others have appended meanwhile.
+        self[(slice(len(result)),) if np.ndim(result) else ...] = result
         return self
 
     return update
@@ -149,9 +151,9 @@ class ArrayProtocols(ABC):
     __hash__ = object.__hash__
 
     def __len__(self) -> int:
-        if not self.shape:
+        if not (shape := self.shape):
             raise TypeError("len() of unsized object")
-        return self.shape[0]
+        return shape[0]
 
     def __iter__(self) -> Iterator[Any]:
         return (row for block in self._blocks() for row in block)
@@ -219,5 +221,6 @@ class ArrayProtocols(ABC):
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
 
     def _blocks(self) -> Iterator[NDArray[Any]]:
-        rows = max(1, _ITERATED_BYTES * len(self) // max(1, self.nbytes))
-        return (self[first : first + rows] for first in range(0, len(self), rows))
+        length = len(self)
+        rows = max(1, _ITERATED_BYTES * length // max(1, self.nbytes))
+        return (self[first : min(length, first + rows)] for first in range(0, length, rows))

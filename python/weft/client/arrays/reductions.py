@@ -1,5 +1,6 @@
 """`sum`, `mean` and the other reductions of an `Array`. NumPy's functions of the same names call them."""
 
+import math
 import operator
 from contextlib import closing
 from typing import Any
@@ -127,17 +128,18 @@ class ArrayReductions(ArrayProtocols):
         count, given_dtype = block_count(self.dtype, computes=True), known.get("dtype")
         given_dtype = None if given_dtype is None else np.dtype(given_dtype)
         # NumPy would accumulate bfloat16 in its own 8 bits of precision.
-        is_small = self.size <= (1 if is_ml_float(self.dtype) else count)
+        shape = self.shape
+        is_small = math.prod(shape) <= (1 if is_ml_float(self.dtype) else count)
         if is_small or options or out is not None or not is_supported(name, self.dtype, given_dtype):
             return getattr(self[...], name)(axis, out=out, keepdims=keepdims, **known, **options)
         ddof = known.pop("ddof", 0)
         # NumPy checks the arguments, and chooses the result's dtype.
-        sample = getattr(np.zeros([1] * len(self.shape), self.dtype), name)(axis, keepdims=True, **known)
-        listed = range(len(self.shape)) if axis is None else axis if isinstance(axis, tuple) else (axis,)
-        axes = tuple(operator.index(one) % len(self.shape) for one in listed)
-        kept = tuple(1 if number in axes else length for number, length in enumerate(self.shape))
+        sample = getattr(np.zeros([1] * len(shape), self.dtype), name)(axis, keepdims=True, **known)
+        listed = range(len(shape)) if axis is None else axis if isinstance(axis, tuple) else (axis,)
+        axes = tuple(operator.index(one) % len(shape) for one in listed)
+        kept = tuple(1 if number in axes else length for number, length in enumerate(shape))
         result = local_array(kept, sample.dtype, self.name)
-        read = read_blocks(self.shape, self.dtype, self._read_into, block_shape(self.shape, count), axes)
+        read = read_blocks(shape, self.dtype, self._read_into, block_shape(shape, count), axes)
         with closing(prefetched(read)) as blocks:
-            reduce_blocks(Request(name, self.shape, self.dtype, axes, sample.dtype, ddof), blocks, result)
+            reduce_blocks(Request(name, shape, self.dtype, axes, sample.dtype, ddof), blocks, result)
         return result if keepdims else result.squeeze(axes)[()]

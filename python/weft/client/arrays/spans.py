@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from weft.client.arrays.indexing import Axis, Selection, Strided
-from weft.client.regions.array_link import ArrayLink
+from weft.client.arrays.pinned_link import Link
 
 _RUN_S: Final = 200e-9
 """The CPU time of one named run, in the client and the lender together."""
@@ -33,7 +33,7 @@ ReadRuns = Callable[[int, Sequence[Axis], int, NDArray[np.uint8]], None]
 class SpanReader:
     """One read. `advance` is told how many bytes of the result are complete."""
 
-    def __init__(self, link: ArrayLink, read_runs: ReadRuns, run_bytes: int, advance: Callable[[int], object]) -> None:
+    def __init__(self, link: Link, read_runs: ReadRuns, run_bytes: int, advance: Callable[[int], object]) -> None:
         self._link, self._read_runs, self._run_bytes, self._advance = link, read_runs, run_bytes, advance
         self._run = np.dtype(f"u{run_bytes}" if run_bytes in (1, 2, 4, 8) else f"V{run_bytes}")
         self._buffer = np.empty(0, np.uint8)
@@ -126,7 +126,7 @@ class SpanReader:
         return runs
 
 
-def has_dense_runs(link: ArrayLink, selection: Selection) -> bool:
+def has_dense_runs(link: Link, selection: Selection) -> bool:
     """Whether it is faster to read a selection by spans."""
     axes, run_bytes = selection.axes, selection.run_bytes
     if not axes or run_bytes > _SPANNED_RUN_BYTES_MAX or math.prod(map(_length, axes)) < _RUNS_MIN:
@@ -135,13 +135,13 @@ def has_dense_runs(link: ArrayLink, selection: Selection) -> bool:
     return run_bytes < cost_bytes and _named_axes(axes, list(map(_bounds, axes)), run_bytes, cost_bytes) < len(axes)
 
 
-def is_dense_mask(link: ArrayLink, selected: int, runs: int, run_bytes: int) -> bool:
+def is_dense_mask(link: Link, selected: int, runs: int, run_bytes: int) -> bool:
     """Whether it is faster to read all of some consecutive runs than to name so many of them."""
     is_small = 0 < run_bytes <= _SPANNED_RUN_BYTES_MAX
     return is_small and selected >= _RUNS_MIN and selected * (run_bytes + _run_cost_bytes(link)) > runs * run_bytes
 
 
-def _run_cost_bytes(link: ArrayLink) -> float:
+def _run_cost_bytes(link: Link) -> float:
     """The bytes that can be read in the time that it takes to name a run."""
     return _RUN_WIRE_BYTES + _RUN_S * (link.bytes_per_s or _ASSUMED_BYTES_PER_S)
 

@@ -9,8 +9,9 @@ import errno
 import secrets
 import threading
 import time
+from array import array
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -50,6 +51,9 @@ from weft.runtime import forked_children
 
 Ranges = tuple[int, list[object], int]
 """A base offset, axes, and the bytes of each run: `Selection` in `rust/transport/src/array/selection.rs`."""
+
+Check = Callable[[ArrayGrant], None]
+"""Raises if an operation must not be attempted under a grant."""
 
 LINKS_MAX: Final = 32
 """Arrays whose grants and connections are kept after their last handle is gone, so that opening one again is cheap."""
@@ -113,6 +117,10 @@ class _Failures:
         return time.monotonic() > min(self._since_s + _FAILING_S, self._first_s + _RECOVERING_S)
 
 
+def _any_grant(_: ArrayGrant) -> None:
+    """Accept it."""
+
+
 class ArrayLink:
     """One process's access to an array. Threads may share it.
 
@@ -143,7 +151,12 @@ class ArrayLink:
         self._access: _Access | None = None
         self._idle: deque[ArrayChannel] = deque(maxlen=_IDLE_CHANNELS_MAX)
 
-    def read(self, ranges: Ranges, start: int, into: memoryview) -> None:
+    @property
+    def granted(self) -> ArrayGrant | None:
+        """The last grant."""
+        return None if (access := self._access) is None else access.granted
+
+    def read(self, ranges: Ranges, start: int, into: memoryview, check: Check = _any_grant) -> None:
         """Fill a buffer with the bytes of `ranges`, from their byte `start` on."""
 
         def read_part(first: int, part: memoryview) -> None:
@@ -154,7 +167,7 @@ class ArrayLink:
                 else:
                     self._measure(ranges, len(part), began_s)
 
-            self._run(read)
+            self._run(read, check)
 
         try:
             read_part(start, into)
@@ -166,7 +179,7 @@ class ArrayLink:
                 read_part(start + done, part := staged[: len(into) - done])
                 into[done : done + len(part)] = part
 
-    def write(self, ranges: Ranges, start: int, data: memoryview) -> None:
+    def write(self, ranges: Ranges, start: int, data: memoryview, check: Check = _any_grant) -> None:
         """Write bytes of `ranges`, from their byte `start` on. Returns when every replica has them."""
 
         def write_part(first: int, part: memoryview | bytes) -> None:
@@ -175,7 +188,7 @@ class ArrayLink:
                 channel.write(access.native, ranges, first, part)
                 self._measure(ranges, len(part), began_s)
 
-            self._run(write, writes=True)
+            self._run(write, check, writes=True)
 
         try:
             write_part(start, data)
@@ -186,39 +199,78 @@ class ArrayLink:
             for done in range(0, len(data), _STAGED_BYTES):
                 write_part(start + done, bytes(data[done : done + _STAGED_BYTES]))
 
-    def fill(self, ranges: Ranges, start: int, length: int, pattern: bytes) -> None:
+    def fill(self, ranges: Ranges, start: int, length: int, pattern: bytes, check: Check = _any_grant) -> None:
         """As `write`, for `length` bytes that are not sent: the region's byte `o` becomes `pattern[o % 8]`."""
-        self._run(lambda channel, access: channel.fill(access.native, ranges, start, length, pattern), writes=True)
+        self._run(
+            lambda channel, access: channel.fill(access.native, ranges, start, length, pattern), check, writes=True
+        )
+
+    def fence(self, check: Check = _any_grant) -> None:
+        """Show the grant to a lender of every extent. One that has lost the coordinator would accept older ones."""
+
+        def read_from_all(channel: ArrayChannel, access: _Access) -> None:
+            firsts = array("q", (offset for offset, _ in _living_extents(access.granted.region)))
+            into = memoryview(bytearray(len(firsts)))
+            if firsts and (unconfirmed := channel.read(access.native, (0, [firsts], 1), 0, into)):
+                self._confirm(channel, access, unconfirmed)
+
+        self._run(read_from_all, check)
+
+    def announce_length(self, length: int, check: Check) -> None:
+        """Tell the lenders that `ask_length` asks. The grant must not be older than that length."""
+        # A seal raises the generation, so every later grant has the length.
+        with suppress(RegionSealed):
+            self._run(lambda channel, access: _exchange_length(channel, access, length), check, writes=True)
+
+    def ask_length(self, *, waits_out: bool = True) -> tuple[ArrayGrant, int]:
+        """A current grant, and the greatest length that was announced under it."""
+        if (access := self._access) is not None:
+            self._session.follow_secret()
+            idle, channel = self._take_channel(borrows=not self._idle)
+            try:
+                with suppress(WeftError):
+                    if (length := _exchange_length(channel, access, None)) is not None:
+                        return access.granted, length
+            finally:
+                idle.append(channel)
+        if waits_out:
+            return wait_out(self._session.outage_timeout_s, self.refresh, _lacks_coordinator), 0
+        return self.refresh(), 0
 
     def refresh(self) -> ArrayGrant:
         """Ask the coordinator for the array's current state. Raises RegionNotFound if it was deleted."""
         with self._lock:
             return self._ask().granted
 
-    def _run[T](self, operation: Callable[[ArrayChannel, _Access], T], *, writes: bool = False) -> T:
-        return wait_out(self._session.outage_timeout_s, lambda: self._attempt(operation, writes), _lacks_coordinator)
+    def _run[T](self, operation: Callable[[ArrayChannel, _Access], T], check: Check, *, writes: bool = False) -> T:
+        timeout_s = self._session.outage_timeout_s
+        return wait_out(timeout_s, lambda: self._attempt(operation, check, writes), _lacks_coordinator)
 
-    def _attempt[T](self, operation: Callable[[ArrayChannel, _Access], T], writes: bool) -> T:
+    def _attempt[T](self, operation: Callable[[ArrayChannel, _Access], T], check: Check, writes: bool) -> T:
         self._session.follow_secret()
         # Many arrays are read only once. Writes stay on this link's channels, which fence their failed predecessors.
-        borrows = self._is_brief or (self._access is None and not writes)
-        idle = idle_channels(self._session) if borrows else self._idle
-        try:
-            channel = idle.pop()
-        except IndexError:
-            channel = ArrayChannel()
+        idle, channel = self._take_channel(borrows=self._is_brief or (self._access is None and not writes))
         try:
             access, failures = self._access or self._replace(None), None
             while True:
                 if writes and not self._repairs and access.granted.region.sealed:
                     access = self._unsealed()
+                check(access.granted)
                 try:
                     return operation(channel, access)
                 except WeftError as failure:
                     failures = failures or _Failures()
-                    access = self._recover(access, failure, failures)
+                    access = self._recover(access, failure, failures, check)
         finally:
             idle.append(channel)
+
+    def _take_channel(self, *, borrows: bool) -> tuple[deque[ArrayChannel], ArrayChannel]:
+        """A channel, and where to put it back."""
+        idle = idle_channels(self._session) if borrows else self._idle
+        try:
+            return idle, idle.pop()
+        except IndexError:
+            return idle, ArrayChannel()
 
     def _measure(self, ranges: Ranges, size_bytes: int, began_s: float) -> None:
         if size_bytes >= _MEASURED_BYTES_MIN and ranges[2] >= _MEASURED_RUN_BYTES_MIN:
@@ -232,7 +284,7 @@ class ArrayLink:
             raise RegionSealed(message, region=self.key.name)
         return access
 
-    def _recover(self, used: _Access, failure: WeftError, failures: _Failures) -> _Access:
+    def _recover(self, used: _Access, failure: WeftError, failures: _Failures, check: Check) -> _Access:
         """The access with which to repeat an operation. Raises if that cannot succeed."""
         if (node := failure.facts.get("node")) is None or _errno_of(failure) in _LOCAL_ERRORS:
             raise failure
@@ -241,7 +293,9 @@ class ArrayLink:
             message = f"{node} runs an older version of Weft than this program's {VERSION}; upgrade it there"
             raise NotSupported(message, node=node) from failure
         if isinstance(failure, UnsupportedVersion) and "lacks a feature" in failure.message:
-            message = f"{node} runs Weft 0.5.0, without strided writes, and this program {VERSION}; upgrade it there"
+            message = (
+                f"{node} runs Weft 0.5.0, without strided writes and resizing, and this program {VERSION}; upgrade it"
+            )
             raise NotSupported(message, node=node) from failure
         if isinstance(failure, FlushInterrupted):
             # A connection remembers the refusal, and a repair changes the grant.
@@ -263,6 +317,7 @@ class ArrayLink:
         except _COORDINATOR_DOWN:
             # The lender may answer again while the coordinator does not.
             access, failures.is_coordinator_down = used, True
+        check(access.granted)
         if index in (region := access.granted.region).lost_extents:
             raise _unavailable(region, index, node, region.error or failure.message) from None
         if is_repeated and access.granted.generation == used.granted.generation:
@@ -335,6 +390,22 @@ class ArrayLink:
         return _Access(granted, native)
 
 
+def _living_extents(region: RegionInfo) -> Iterator[tuple[int, int]]:
+    """The first offset and the index of each extent that is not lost."""
+    return (
+        ((band.first_stripe + turn) * region.layout.stripe_bytes, extent.index)
+        for band in region.layout.bands
+        for turn, extent in enumerate(band.extents)
+        if extent.index not in region.lost_extents
+    )
+
+
+def _exchange_length(channel: ArrayChannel, access: _Access, announced: int | None) -> int | None:
+    """The lenders of the first extent that is not lost keep the length."""
+    first = next(_living_extents(access.granted.region), None)
+    return None if first is None else channel.exchange_length(access.native, first[1], announced)
+
+
 def _lacks_coordinator(failure: WeftError) -> bool:
     """Whether an operation has failed for want of a grant or a layout, which the coordinator could not give."""
     is_its_own = isinstance(failure, _COORDINATOR_DOWN) and "node" not in failure.facts
@@ -359,7 +430,9 @@ def _unavailable(
     region: RegionInfo, index: int, node: str, reason: str, is_coordinator_down: bool = False
 ) -> PageUnavailable:
     is_lost = index in region.lost_extents
-    remedy = "delete the array and fill it again" if is_lost else "check `weft status`"
+    is_array = region.array is not None and region.array.descr is not None
+    refill = "call repair(), and assign to the rows that it returns" if is_array else "share the value again"
+    remedy = refill if is_lost else "check `weft status`"
     if is_coordinator_down and not is_lost:
         remedy = "the coordinator does not respond either; restart it"
         if not region.sealed and len(_extent(region.layout, index)[1].replicas) > 1:

@@ -245,6 +245,10 @@ class Region(FixedAttributes):
             name_region(error, self.name)
             raise
         session.attachments.add(attachment)
+        if mode == "exclusive" and self._info.resizable and self._info.array and self._info.state == "ready":
+            # Appends leave the length in the header as it was.
+            attachment.write(0, self._info.array.header())
+            attachment.flush()
         if (pages := memory.private_pages()) is not None:
             serve_temporary_regions(self.name, pages, self._region_maker(opened.attachment_id))
         return attachment

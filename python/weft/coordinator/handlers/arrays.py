@@ -17,14 +17,16 @@ from weft.coordinator.liveness.refusals import Refusals
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer
 from weft.ledger.core.array_generations import takes_writers
+from weft.ledger.core.array_length import refuse_if_mapped
 from weft.ledger.core.followers import has_followers
-from weft.ledger.core.region import existing_region, mapping_attachments, usable_region
+from weft.ledger.core.region import existing_region, usable_region
 from weft.model.attachment import Mode, Right
 from weft.model.commands import Command, PublishRegion, SealRegion
-from weft.model.errors import AttachmentConflict, RegionNotFound
+from weft.model.errors import NotYet, RegionNotFound
 from weft.model.grant import Grant
 from weft.model.ids import NodeId, RegionName, parse_region_name, refuse_dot_segment
 from weft.model.region import Region
+from weft.model.version import VERSION
 from weft.runtime.interfaces import Clock
 
 
@@ -53,6 +55,9 @@ class ArrayHandlers:
             await self._refusals.give_up(region, body.holder, frozenset(map(NodeId, body.failed)))
         state, region = self._writer.state, self._array(name)
         assert state.ledger is not None, "a region is planned in a ledger"
+        if region.rows is not None and not body.forwards:
+            # It would reach rows that are gone, and read lost ones as zeros.
+            raise NotYet(f"array {name!r} was resized or repaired, which needs Weft {VERSION}, not 0.5.0; upgrade")
         rights = Right.READ if region.sealed and not body.repair else Right.READ | Right.WRITE
         if Right.WRITE in rights and body.forwards and has_followers(region):
             rights |= Right.FORWARD
@@ -65,7 +70,11 @@ class ArrayHandlers:
             holder=body.holder,
             expires_at_ms=self._clock.now_ms() + LEASE_MS,
         )
-        region = structs.replace(region, copies=tuple(copy for copy in region.copies if copy.is_filling))
+        region = structs.replace(
+            region,
+            copies=tuple(copy for copy in region.copies if copy.is_filling),
+            lost_extents=(*region.lost_extents, *region.pending_extents),
+        )
         return ArrayGrant(
             grant=self._keys.mint(grant),
             generation=region.floor,
@@ -73,6 +82,7 @@ class ArrayHandlers:
             region=region_info(region, [], silent=silent_lenders(region, self._beats.silent())),
             endpoints=lender_endpoints(state, region),
             is_current=self._writer.holds_lease,
+            rows=region.rows,
         )
 
     async def publish_region(self, call: Call) -> RegionInfo:
@@ -91,14 +101,7 @@ class ArrayHandlers:
         region = usable_region(self._writer.state, name)
         if region.array is None:
             raise RegionNotFound(f"region {name!r} is not an array; attach it instead", region=name)
-        if not region.sealed and not takes_writers(region):
-            holders = [attachment.holder for attachment in mapping_attachments(self._writer.state, region)]
-            raise AttachmentConflict(
-                f"array {name!r} is mapped for writing by {', '.join(holders)}; wait until that program detaches it, "
-                f"or run `weft region detach {name}` if it has exited",
-                region=name,
-                holders=holders,
-            )
+        refuse_if_mapped(self._writer.state, region, name)
         return region
 
 

@@ -32,6 +32,7 @@ from weft.ledger.core.region import USABLE_STATES
 from weft.model.errors import IncarnationRetired, NodeNotFound, WeftError
 from weft.model.ids import Generation, NodeId, RegionId, format_incarnation, parse_incarnation, parse_node_id
 from weft.model.node import NodeStatus
+from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.telemetry import Metrics
 
 NO_REASON = "the lender gave no reason"
@@ -198,11 +199,13 @@ class HeartbeatHandlers:
                     region_id=held.region.region_id,
                     name=held.region.alias or held.region.name,
                     index=held.extent.index,
-                    size_bytes=held.extent.size_bytes,
+                    size_bytes=held.extent.stripes * STRIPE_BYTES,
+                    small_bytes=held.extent.small_bytes,
+                    placed=held.extent.placed,
                     generation=held.region.floor,
                     copy_from=None if held.copy is None else self._source(held),
                     is_alone=self._is_alone(held, node_id, silent),
-                    is_backed=held.copy is None and held.region.state in USABLE_STATES,
+                    is_backed=_is_backed(held),
                     followers=followers_of(state, held, node_id),
                 )
                 for held in extents
@@ -250,6 +253,11 @@ class HeartbeatHandlers:
             (one.node_id, format_incarnation(one.incarnation)) for one in held.extent.replicas if torn[one] == mark
         ]
         return ExtentSource(fill=held.copy.is_filling, torn=mark, replicas=replicas)
+
+
+def _is_backed(held: AssignedExtent) -> bool:
+    region = held.region
+    return held.copy is None and region.state in USABLE_STATES and held.extent.index not in region.pending_extents
 
 
 def _sources(reply: BeatReply) -> Iterator[str]:

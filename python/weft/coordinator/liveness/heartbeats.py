@@ -32,6 +32,7 @@ from weft.model.errors import IncarnationRetired
 from weft.model.events import (
     ClusterDestroyed,
     Event,
+    ExtentsPlaced,
     NodeDescribed,
     NodeIncarnated,
     NodeRegistered,
@@ -231,7 +232,7 @@ class Heartbeats:
         )
 
     def age_ms(self, region_id: RegionId) -> int:
-        """How long this process has known a region. Replayed regions count from the start."""
+        """How long this process has known a region's newest extents. Replayed regions count from the start."""
         self._stall_detector.check()
         now_ms = self._clock.monotonic_ms()
         return now_ms - self._known_at_ms.get(region_id, now_ms)
@@ -409,7 +410,7 @@ class Heartbeats:
     def _on_merged(self, draft: Draft, events: list[Event]) -> None:
         """Answer the waiting heartbeats of nodes whose target a batch changed, and forget what it removed."""
         for event in events:
-            if isinstance(event, RegionPlanned):
+            if isinstance(event, RegionPlanned | ExtentsPlaced):
                 self._known_at_ms[event.region_id] = self._clock.monotonic_ms()
             elif isinstance(event, RegionRemoved):
                 self._known_at_ms.pop(event.region_id, None)

@@ -17,11 +17,24 @@ import msgspec
 
 from weft.ledger.core.decision_context import DecisionContext
 from weft.ledger.core.holdings import touch_holders
-from weft.ledger.core.region import begin_deletion, existing_region, mapping_attachments, usable_region
+from weft.ledger.core.region import (
+    begin_deletion,
+    existing_region,
+    mapping_attachments,
+    refuse_if_pending,
+    usable_region,
+)
 from weft.ledger.core.state import Draft, View
 from weft.model.attachment import Attachment, Closing, Mode
 from weft.model.commands import CloseAttachment, OpenAttachment
-from weft.model.errors import AttachmentConflict, AttachmentNotFound, NotYet, RegionNotSealed, RegionSealed
+from weft.model.errors import (
+    AttachmentConflict,
+    AttachmentNotFound,
+    NotYet,
+    RegionNotReady,
+    RegionNotSealed,
+    RegionSealed,
+)
 from weft.model.events import AttachmentClosed, AttachmentOpened, Event
 from weft.model.ids import AttachmentId, Generation, RegionName
 from weft.model.region import Region
@@ -48,6 +61,8 @@ def decide_open_attachment(view: View, command: OpenAttachment, context: Decisio
     if command.mode is Mode.SHARED and existing_region(view, command.region).array is None:
         raise NotYet("only arrays have shared attachments; use exclusive, or seal the region and read")
     region = usable_region(view, command.region)
+    if command.mode is not Mode.SHARED:
+        _refuse_incomplete_array(region)
     if command.mode is Mode.EXCLUSIVE:
         closed = _close_others(view, region, command)
     else:
@@ -72,6 +87,15 @@ def decide_open_attachment(view: View, command: OpenAttachment, context: Decisio
         at_ms=context.now_ms,
     )
     return (*closed, opened)
+
+
+def _refuse_incomplete_array(region: Region) -> None:
+    """A mapping would show the lost rows of a repaired array as zeros."""
+    refuse_if_pending(region)
+    if region.rows is not None and region.rows.lost:
+        name = region.alias or region.name
+        message = f"array {name!r} has lost rows, so it cannot be mapped; assign to those that `lost_rows` lists"
+        raise RegionNotReady(message, region=name, state="damaged")
 
 
 def decide_close_attachment(view: View, command: CloseAttachment, context: DecisionContext) -> tuple[Event, ...]:

@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from weft.ledger.core import (
     access,
+    array_length,
+    array_memory,
     attachment,
     cache,
     cluster,
@@ -57,6 +59,12 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
     commands.DropReplica: extent_replicas.decide_drop_replica,
     commands.AddReplicas: extent_replicas.decide_add_replicas,
     commands.AdjustReplicas: extent_replicas.decide_adjust_replicas,
+    commands.ResizeArray: array_length.decide_resize_array,
+    commands.ClearRows: array_length.decide_clear_rows,
+    commands.RewriteRows: array_length.decide_rewrite_rows,
+    commands.ReserveRows: array_memory.decide_reserve_rows,
+    commands.RepairArray: array_memory.decide_repair_array,
+    commands.SettleExtents: array_memory.decide_settle_extents,
     commands.SealRegion: region.decide_seal_region,
     commands.UnsealRegion: region.decide_unseal_region,
     commands.PublishRegion: shared_value.decide_publish_region,
@@ -87,7 +95,14 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
 }
 
 NEEDS_SILENT_NODES: Final = frozenset(
-    {commands.PlanRegion, commands.DeleteRegion, commands.FinishRegion, commands.PublishRegion}
+    {
+        commands.PlanRegion,
+        commands.DeleteRegion,
+        commands.FinishRegion,
+        commands.PublishRegion,
+        commands.ReserveRows,
+        commands.RepairArray,
+    }
 )
 """The commands whose decision depends on which nodes are silent. For the others, that need not be computed."""
 
@@ -116,6 +131,12 @@ APPLICATIONS: Final[dict[type, Callable[[Draft, Any], None]]] = {
     events.ExtentCopied: extent_replicas.apply_extent_copied,
     events.ExtentReplicaDropped: extent_replicas.apply_extent_replica_dropped,
     events.ReplicasChanged: extent_replicas.apply_replicas_changed,
+    events.ArrayCut: array_length.apply_array_cut,
+    events.ArrayGrown: array_length.apply_array_grown,
+    events.RowsRewritten: array_length.apply_rows_rewritten,
+    events.ExtentsPlaced: array_memory.apply_extents_placed,
+    events.ExtentsBacked: array_memory.apply_extents_backed,
+    events.RowsLost: array_memory.apply_rows_lost,
     events.RegionSealed: region.apply_region_sealed,
     events.RegionUnsealed: region.apply_region_unsealed,
     events.RegionPublished: shared_value.apply_region_published,

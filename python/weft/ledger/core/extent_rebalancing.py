@@ -60,7 +60,7 @@ def may_rebalance(view: View, region: Region) -> bool:
 
     A move waits for the writer's next flush, and every flush fails once the writer has changed a page of a lost extent.
     """
-    if region.state not in USABLE_STATES or region.copies:
+    if region.state not in USABLE_STATES or region.copies or region.pending_extents:
         return False
     return not region.lost_extents or all(one.mode is not Mode.EXCLUSIVE for one in mapping_attachments(view, region))
 

@@ -188,7 +188,7 @@ def due(view: View, regions: list[Region], busy: Counter[NodeId], seen: Seen) ->
             commands.append(AdjustReplicas(region_id=region.region_id))
             continue
         for extent in region.layout.extents():
-            if extent.index in region.lost_extents:
+            if extent.index in region.lost_extents or extent.index in region.pending_extents:
                 continue
             commands += _due_for(view, region, extent, seen, busy, takers)
     return commands

@@ -183,9 +183,9 @@ def apply_extent_replica_dropped(draft: Draft, event: ExtentReplicaDropped) -> N
 
 
 def _find(view: View, region_id: RegionId, index: int) -> tuple[Region, Extent] | None:
-    """A usable region and one of its extents, if it is not lost."""
+    """A usable region and one of its extents, if it is neither lost nor pending."""
     region = view.regions.get(region_id)
-    if region is None or region.state not in USABLE_STATES or index in region.lost_extents:
+    if region is None or region.state not in USABLE_STATES or index in (*region.lost_extents, *region.pending_extents):
         return None
     extent = next((one for one in region.layout.extents() if one.index == index), None)
     return None if extent is None else (region, extent)

@@ -9,6 +9,7 @@ from weft.ledger.core.state import View
 from weft.model.followers import Follower, Followers
 from weft.model.ids import NodeId, format_incarnation
 from weft.model.region import Region, RegionState, Replica
+from weft.model.stripes import STRIPE_BYTES
 
 
 def followers_of(view: View, held: AssignedExtent, node_id: NodeId) -> Followers | None:
@@ -19,11 +20,11 @@ def followers_of(view: View, held: AssignedExtent, node_id: NodeId) -> Followers
     copies = (copy.replica for copy in region.copies if copy.index == extent.index and copy.is_filling)
     return Followers(
         generation=region.floor,
-        size_bytes=extent.size_bytes,
+        size_bytes=extent.stripes * STRIPE_BYTES,
         replicas=tuple(_follower(view, replica) for replica in extent.replicas[1:]),
         copies=tuple(_follower(view, replica) for replica in copies),
         use="sealed" if region.sealed else "indexed" if takes_writers(region) else "mapped",
-        has_content=region.state is not RegionState.PLANNED,
+        has_content=region.state is not RegionState.PLANNED and extent.index not in region.pending_extents,
     )
 
 

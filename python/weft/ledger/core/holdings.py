@@ -7,6 +7,7 @@ copy (see `TermGenerations`). So a report from an earlier membership is never mi
 """
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable
 
 import msgspec
@@ -123,18 +124,49 @@ def release_holdings(draft: Draft, region: Region) -> None:
         )
 
 
+def change_holdings(draft: Draft, before: Region, after: Region) -> None:
+    """Follow a region from one layout to another."""
+    region_id, old, new = before.region_id, _held_bytes(before), _held_bytes(after)
+    for node_id in sorted({replica.node_id for replica in (*before.holders(), *after.holders())}):
+        touch(draft, node_id)
+        _charge(draft, node_id, new[node_id] - old[node_id])
+        if new[node_id]:
+            _hold(draft, node_id, region_id)
+        elif holds(draft, node_id, region_id):
+            _let_go(draft, node_id, region_id)
+
+
+def _held_bytes(region: Region) -> Counter[NodeId]:
+    extents = {extent.index: extent for extent in region.layout.extents() if extent.index not in region.lost_extents}
+    held = Counter[NodeId]()
+    for extent in extents.values():
+        held.update({replica.node_id: extent.size_bytes for replica in extent.replicas})
+    for copy in region.copies:
+        held[copy.replica.node_id] += extents[copy.index].size_bytes
+    return held
+
+
+def with_health(region: Region) -> Region:
+    """A usable region as ready or damaged. The spare memory of an array can be lost without damage."""
+    if region.state not in (RegionState.READY, RegionState.DAMAGED):
+        return region
+    has_lost_rows = region.rows is not None and bool(region.rows.lost)
+    is_damaged = has_lost_rows or region.first_byte_in(region.lost_extents) < region.size_bytes
+    return msgspec.structs.replace(region, state=RegionState.DAMAGED if is_damaged else RegionState.READY)
+
+
 def lose(draft: Draft, region: Region, indices: tuple[int, ...], error: str) -> None:
     """Mark extents as lost, and give up copies of them. A region that was only planned fails instead."""
     fresh = [index for index in indices if index not in region.lost_extents]
     state, failure = region.state, region.error
     if state is RegionState.PLANNED:
         state, failure = RegionState.FAILED, error
-    elif state is RegionState.READY and fresh:
-        # Without lost extents, other replicas have everything, and programs may attach the region as before.
-        state = RegionState.DAMAGED
-    changed = msgspec.structs.replace(
-        region, state=state, error=failure, lost_extents=tuple(sorted((*region.lost_extents, *fresh)))
-    )
+    pending = tuple(index for index in region.pending_extents if index not in fresh)
+    if pending != region.pending_extents:
+        failure = error
+    lost = tuple(sorted((*region.lost_extents, *fresh)))
+    changed = msgspec.structs.replace(region, state=state, error=failure, lost_extents=lost, pending_extents=pending)
+    changed = with_health(changed)
     for extent in region.layout.extents():
         if extent.index in fresh:
             _release_replicas(draft, region, extent)
@@ -179,6 +211,14 @@ def with_layout(region: Region, bands: tuple[Band, ...], copies: tuple[ExtentCop
     """The region with other replicas or copies, in a layout of the next generation."""
     layout = Layout(generation=Generation(region.layout.generation + 1), bands=bands)
     return fenced(msgspec.structs.replace(region, layout=layout, copies=copies))
+
+
+def with_bands(region: Region, bands: tuple[Band, ...]) -> Region:
+    """An array with fewer, more or other extents."""
+    count = sum(len(band.extents) for band in bands)
+    changed = with_layout(region, bands, tuple(copy for copy in region.copies if copy.index < count))
+    lost = tuple(index for index in region.lost_extents if index < count)
+    return msgspec.structs.replace(changed, reserved_bytes=changed.layout.size_bytes, lost_extents=lost)
 
 
 def _without(extent: Extent, node_id: NodeId) -> Extent:

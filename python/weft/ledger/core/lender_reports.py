@@ -12,9 +12,17 @@ import msgspec
 
 from weft.ledger.core.region import USABLE_STATES, living_holders
 from weft.ledger.core.state import View
-from weft.model.commands import Command, ConfirmRegion, DeleteRegion, FailRegion, FinishRegion, LoseExtents
+from weft.model.commands import (
+    Command,
+    ConfirmRegion,
+    DeleteRegion,
+    FailRegion,
+    FinishRegion,
+    LoseExtents,
+    SettleExtents,
+)
 from weft.model.ids import Generation, Incarnation, NodeId, RegionId
-from weft.model.region import Region, RegionState, Replica, reserve_ms_max
+from weft.model.region import Extent, Region, RegionState, Replica, reserve_ms_max
 
 UNATTACHED_MS_MAX: Final = 3_600_000
 """How long a temporary region may exist without an attachment. A program attaches it at once, unless it ended
@@ -90,7 +98,7 @@ def is_settled(report: LenderReport, region: Region) -> bool:
 
 def awaits_lenders(region: Region) -> bool:
     """Whether its lenders have yet to report that they have reserved or released memory."""
-    return region.state in (RegionState.PLANNED, RegionState.DELETING)
+    return region.state in (RegionState.PLANNED, RegionState.DELETING) or bool(region.pending_extents)
 
 
 def next_command(
@@ -98,8 +106,8 @@ def next_command(
 ) -> Command | None:
     """The command that follows from the reports about a region, or None.
 
-    `age_ms` is how long the region has been known, on a monotonic clock. On a wall clock, every plan would fail at once
-    when the clock is set forward, and none would fail for as long as it was set back.
+    `age_ms` is how long its newest extents have been known, on a monotonic clock. On a wall clock, every plan would
+    fail at once when the clock is set forward, and none would fail for as long as it was set back.
     """
     if region.state is RegionState.PLANNED:
         return _next_if_planned(region, reports, age_ms)
@@ -108,31 +116,57 @@ def next_command(
     if region.temporary and not region.attachment_ids and age_ms > UNATTACHED_MS_MAX:
         # It failed, or its program ended before it attached the region.
         return DeleteRegion(name=region.name)
-    if region.state in USABLE_STATES:
-        return _next_if_usable(region, reports)
-    return None
+    if region.state not in USABLE_STATES:
+        return None
+    settling = _next_if_pending(region, reports, silent, age_ms) if region.pending_extents else None
+    return settling or _next_if_usable(region, reports)
 
 
 def _next_if_planned(region: Region, reports: Mapping[NodeId, LenderReport], age_ms: int) -> Command | None:
+    waiting, error = _await_memory(region, region.layout.extents(), reports)
+    if error is None and waiting and age_ms > reserve_ms_max(region.size_bytes):
+        error = _late(waiting)
+    if error is not None:
+        return FailRegion(region_id=region.region_id, error=error)
+    return None if waiting else ConfirmRegion(region_id=region.region_id)
+
+
+def _next_if_pending(
+    region: Region, reports: Mapping[NodeId, LenderReport], silent: frozenset[NodeId], age_ms: int
+) -> Command | None:
+    pending = [extent for extent in region.layout.extents() if extent.index in region.pending_extents]
+    waiting, error = _await_memory(region, pending, reports)
+    is_late = age_ms > reserve_ms_max(sum(extent.size_bytes for extent in pending)) or not silent.isdisjoint(waiting)
+    if error is None and waiting and is_late:
+        error = _late(waiting)
+    if error is None and waiting:
+        return None
+    return SettleExtents(region_id=region.region_id, layout_generation=region.layout.generation, error=error)
+
+
+def _await_memory(
+    region: Region, extents: Iterable[Extent], reports: Mapping[NodeId, LenderReport]
+) -> tuple[list[NodeId], str | None]:
+    """The lenders that have not reserved these extents yet, and why one cannot."""
     waiting: list[NodeId] = []
-    for extent in region.layout.extents():
+    for extent in extents:
         for replica in extent.replicas:
             report = reports.get(replica.node_id)
             extent_key = (region.region_id, extent.index)
-            if report is None or report.incarnation != replica.incarnation:
+            # An older report may be about an earlier extent of this index.
+            if report is None or report.incarnation != replica.incarnation or report.generation < extent.placed:
                 waiting.append(replica.node_id)
             elif (error := report.failed.get(extent_key)) is not None:
-                return FailRegion(region_id=region.region_id, error=f"node {replica.node_id}: {error}")
+                return waiting, f"node {replica.node_id}: {error}"
             elif extent_key not in report.ready:
                 waiting.append(replica.node_id)
-    if not waiting:
-        return ConfirmRegion(region_id=region.region_id)
-    if age_ms > reserve_ms_max(region.size_bytes):
-        names = list(dict.fromkeys(waiting))
-        others = f" and {len(names) - _NAMED_MAX} others" if len(names) > _NAMED_MAX else ""
-        named = ", ".join(names[:_NAMED_MAX])
-        return FailRegion(region_id=region.region_id, error=f"no memory from {named}{others} in time")
-    return None
+    return waiting, None
+
+
+def _late(waiting: Iterable[NodeId]) -> str:
+    names = list(dict.fromkeys(waiting))
+    others = f" and {len(names) - _NAMED_MAX} others" if len(names) > _NAMED_MAX else ""
+    return f"no memory from {', '.join(names[:_NAMED_MAX])}{others} in time"
 
 
 def _next_if_usable(region: Region, reports: Mapping[NodeId, LenderReport]) -> Command | None:
@@ -143,7 +177,9 @@ def _next_if_usable(region: Region, reports: Mapping[NodeId, LenderReport]) -> C
         lost = {
             index: error
             for (region_id, index), error in report.failed.items()
-            if region_id == region.region_id and index not in region.lost_extents and _is_last(region, index, replica)
+            if region_id == region.region_id
+            and index not in (*region.lost_extents, *region.pending_extents)
+            and _is_last(region, index, replica)
         }
         if lost:
             return LoseExtents(

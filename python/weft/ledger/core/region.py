@@ -15,7 +15,7 @@ from weft.ledger.core.array_generations import fenced
 from weft.ledger.core.cluster import existing_cluster
 from weft.ledger.core.decision_context import DecisionContext
 from weft.ledger.core.holdings import add_holdings, holders, holds, lose, release_holdings, touch_holders
-from weft.ledger.core.region_placement import Capacity, check_space, plan_layout, space_for
+from weft.ledger.core.region_placement import Capacity, as_small, check_space, plan_layout, space_for
 from weft.ledger.core.replica_count import count_machines, machine_of
 from weft.ledger.core.silent_nodes import is_offline
 from weft.ledger.core.state import Draft, View, by_free_memory
@@ -45,8 +45,8 @@ from weft.model.events import (
 )
 from weft.model.ids import Generation, NodeId, RegionName
 from weft.model.node import Node, NodeStatus
-from weft.model.region import Region, RegionState, Replica
-from weft.model.stripes import REGION_LENDERS_MAX, STRIPE_BYTES, stripes_for
+from weft.model.region import Layout, Region, RegionState, Replica
+from weft.model.stripes import REGION_LENDERS_MAX, SMALL_BYTES_MAX, STRIPE_BYTES, stripes_for
 
 REGION_NAMES_MAX: Final = 65_536
 """Regions in a cluster: as many as the coordinator can list well."""
@@ -80,6 +80,13 @@ def usable_region(view: View, name: RegionName) -> Region:
         return region
     reason = f": {region.error}" if region.error else ""
     raise RegionNotReady(f"region {name!r} is {region.state}{reason}", region=name, state=str(region.state))
+
+
+def refuse_if_pending(region: Region) -> None:
+    """Raise `RegionNotReady` while an array waits for lenders. Its layout will change again, under any mapping."""
+    if region.pending_extents:
+        name = region.alias or region.name
+        raise RegionNotReady(f"array {name!r} is getting more memory; try again", region=name, state="growing")
 
 
 def mapping_attachments(view: View, region: Region) -> list[Attachment]:
@@ -116,19 +123,16 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
         )
     if len(view.regions) >= REGION_NAMES_MAX:
         raise CapacityExceeded(f"the cluster can have at most {REGION_NAMES_MAX} regions; delete some", free_bytes=0)
-    unusable = context.silent | command.cut_off
-    # A machine that others cannot reach counts, so that the region is refused and does not silently get one copy.
-    lenders = (node for node in view.nodes.values() if can_lend(node, context.silent))
-    replicas = command.replicas or max(1, count_machines(view, lenders))
-    chosen = _choose_lenders(view, command, replicas, unusable)
-    stripes = check_space(command, replicas, chosen)
+    layout, replicas = place_stripes(view, command, context)
+    if command.array is not None and command.size_bytes <= SMALL_BYTES_MAX:
+        layout = as_small(layout, command.size_bytes)
     return (
         RegionPlanned(
             region_id=context.region_id(view.regions),
             name=command.name,
             size_bytes=command.size_bytes,
-            reserved_bytes=stripes * STRIPE_BYTES,
-            layout=plan_layout(chosen, stripes, Generation(1), replicas),
+            reserved_bytes=layout.size_bytes,
+            layout=layout,
             at_ms=context.now_ms,
             replicas_wanted=replicas,
             has_default_replicas=command.replicas is None,
@@ -137,6 +141,20 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
             created_by=context.actor,
         ),
     )
+
+
+def replicas_now(view: View, command: PlanRegion, context: DecisionContext) -> int:
+    """How many replicas new extents get."""
+    # A machine that others cannot reach counts, so that the region is refused and does not silently get one copy.
+    lenders = (node for node in view.nodes.values() if can_lend(node, context.silent))
+    return command.replicas or max(1, count_machines(view, lenders))
+
+
+def place_stripes(view: View, command: PlanRegion, context: DecisionContext) -> tuple[Layout, int]:
+    """A layout for the size of a plan, and its number of replicas. Raises `CapacityExceeded`."""
+    replicas = replicas_now(view, command, context)
+    chosen = _choose_lenders(view, command, replicas, context.silent | command.cut_off)
+    return plan_layout(chosen, check_space(command, replicas, chosen), Generation(1), replicas), replicas
 
 
 def _choose_lenders(view: View, command: PlanRegion, replicas: int, unusable: frozenset[NodeId]) -> list[Capacity]:
@@ -222,6 +240,7 @@ def decide_seal_region(view: View, command: SealRegion, context: DecisionContext
     region = usable_region(view, command.name)
     if region.sealed:
         return ()
+    refuse_if_pending(region)
     writers = [
         attachment.holder
         for attachment_id in region.attachment_ids

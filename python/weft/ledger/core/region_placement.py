@@ -8,13 +8,15 @@ Lenders with the most space come first in every band, so that a remainder goes t
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from weft.model.commands import PlanRegion
 from weft.model.errors import CapacityExceeded
 from weft.model.ids import Generation
 from weft.model.node import DEFAULT_ZONE
 from weft.model.region import Band, Extent, Layout, Replica
 from weft.model.sizes import format_sizes
-from weft.model.stripes import STRIPE_BYTES, stripes_for
+from weft.model.stripes import STRIPE_BYTES, in_pages, stripes_for
 
 _NAMED_MAX = 3
 _ONE_COPY = "keep one copy, which does not survive a machine's failure, with replicas=1 or WEFT_REPLICAS=1"
@@ -64,6 +66,13 @@ def plan_layout(chosen: Sequence[Capacity], stripes: int, generation: Generation
         used += height
         active = [space for space in active if space.stripes > used]
     return Layout(generation=generation, bands=tuple(bands))
+
+
+def as_small(layout: Layout, size_bytes: int) -> Layout:
+    """A layout of one stripe, of which only the pages of this size are reserved."""
+    (band,) = layout.bands
+    extent = replace(band.extents[0], small_bytes=in_pages(size_bytes))
+    return replace(layout, bands=(replace(band, extents=(extent,)),))
 
 
 def _shares(chosen: Sequence[Capacity], replicas: int) -> list[Capacity]:

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use weft_sys::clock;
 use weft_sys::memory::Span;
-use weft_wire::{FORWARDING_TOPIC, Forwarding, Grant, Range, Rights, STRIPE_BYTES, STRIPE_DIGEST_TOPIC};
+use weft_wire::{FORWARDING_TOPIC, Forwarding, Grant, LENGTH_TOPIC, Range, Rights, STRIPE_BYTES, STRIPE_DIGEST_TOPIC};
 
 use crate::array::error::ArrayError;
 use crate::array::selection::Selection;
@@ -233,6 +233,33 @@ impl ArrayChannel {
     ) -> Result<(), ArrayError> {
         let operation = Operation::Fill(pattern);
         self.store(access, &Transfer { operation, selection, start, length, memory: None })
+    }
+
+    /// The greatest length of the array that the replicas of an extent know under this grant, after it is `announced` to them.
+    ///
+    /// A question gives `None` if one of them is unresponsive. An announcement waits for all.
+    ///
+    /// # Errors
+    /// See [`ArrayError`].
+    pub fn exchange_length(
+        &mut self,
+        access: &ArrayAccess,
+        extent: usize,
+        announced: Option<u64>,
+    ) -> Result<Option<u64>, ArrayError> {
+        let router = &access.placement.router;
+        if extent >= router.extent_count() {
+            return Err(ArrayError::OutOfRange);
+        }
+        let halves = announced.map(Forwarding::stripes_of).unwrap_or_default();
+        let message = |home: &usize| {
+            let batch = Batch::of(*home, Request::Message(LENGTH_TOPIC, vec![(*home, halves.clone())]));
+            if announced.is_some() { batch } else { batch.optional() }
+        };
+        let mut batches: Vec<_> = router.homes_of(extent).replicas.iter().map(message).collect();
+        self.run(access, &mut batches)?;
+        let mut answers = batches.iter().flat_map(Batch::answers);
+        Ok(answers.try_fold(0, |most: u64, answer| Some(most.max(u64::from_le_bytes(answer?.try_into().ok()?)))))
     }
 
     /// Those of the region's `stripes` whose replicas differ. Only digests are transferred.

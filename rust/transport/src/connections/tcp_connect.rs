@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use weft_sys::clock;
 use weft_sys::socket::{self, Options};
 use weft_wire::{
-    ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_STRIDES,
-    FEATURES_ALWAYS, Header, Hello, Kind, ServerHello, WireError,
+    ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_LENGTHS,
+    FEATURE_STRIDES, FEATURES_ALWAYS, Header, Hello, Kind, ServerHello, WireError,
 };
 
 use crate::connections::base_stream::BaseStream;
@@ -157,6 +157,7 @@ impl TcpLane {
         let is_unencrypted = !self.connection.stream.base.is_encrypted();
         let features = FEATURES_ALWAYS
             | FEATURE_STRIDES
+            | FEATURE_LENGTHS
             | extra
             | if watch.is_some() { FEATURE_COMPRESSION } else { 0 }
             | if is_unencrypted && identity.has_checksums { FEATURE_CHECKSUMS } else { 0 };

@@ -9,6 +9,7 @@ use weft_sys::lock::{MutexExt, wait_until};
 use weft_wire::Range;
 
 use crate::lender::backlog::Round;
+use crate::lender::watched::Watched;
 use crate::{Extent, Ticket};
 
 /// How long a writer waits until it is told that its bytes are still on their way. It takes a longer silence for a failure.
@@ -34,6 +35,7 @@ struct Queues {
 pub(crate) struct Backlogs {
     queues: Mutex<Queues>,
     changed: Condvar,
+    pub watched: Watched,
 }
 
 impl Backlogs {
@@ -45,6 +47,7 @@ impl Backlogs {
         backlog.generation = backlog.generation.max(generation);
         if !std::mem::replace(&mut backlog.is_scheduled, true) {
             drop(backlog);
+            self.watched.add(extent);
             self.schedule(extent);
         }
     }

@@ -16,6 +16,7 @@ use weft_sys::lent_memory::{Haste, LentMemory};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::parcel::{Parcel, Unpacking};
+use weft_sys::slots::Slot;
 use weft_wire::{Code, Range, Refusal, STRIPE_BYTES, Stride, Unflushed};
 
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
@@ -60,6 +61,8 @@ pub(crate) enum Memory {
     /// The content, followed by one bit for each page that was ever written. Both are in one file, so that a process
     /// on this host that maps it sees both.
     Lent(LentMemory),
+    /// A stripe of which only some pages are reserved.
+    Small(Slot),
     Owned(Arc<dyn Pages>),
 }
 
@@ -122,6 +125,9 @@ pub struct Extent {
     pub(crate) stored_bytes: AtomicU64,
     /// The bytes that peers have asked to read or write so far.
     pub(crate) requested_bytes: AtomicU64,
+    pub(crate) is_watched: AtomicBool,
+    /// A generation, and the greatest length of its array that a client has announced under that.
+    pub(crate) length: Mutex<(u64, u64)>,
 }
 
 /// The state of an extent that is being copied from another lender while a writer continues. The writer writes to both
@@ -171,7 +177,27 @@ impl Extent {
             has_followers: AtomicBool::new(false),
             stored_bytes: AtomicU64::new(0),
             requested_bytes: AtomicU64::new(0),
+            is_watched: AtomicBool::new(false),
+            length: Mutex::default(),
         }
+    }
+
+    /// Whether it is small, and nothing about it needs to be reported.
+    pub(crate) fn is_idle(&self) -> bool {
+        // Undoing holds this lock until it has marked the extent as torn.
+        self.slot().is_some()
+            && self.undo_log.lock_unpoisoned().is_none()
+            && self.torn.load(Ordering::SeqCst) == 0
+            && !self.is_incomplete()
+            && !self.copying.is_provisional()
+            && self.backlog.lock_unpoisoned().is_empty()
+    }
+
+    /// The greatest length that was announced under this generation, including `at_least`. Call it inside the gate.
+    pub(crate) fn raise_length(&self, generation: u64, at_least: u64) -> u64 {
+        let mut length = self.length.lock_unpoisoned();
+        *length = (*length).max((generation, at_least));
+        if length.0 == generation { length.1 } else { at_least }
     }
 
     /// Describes what its writers have left. Their connections end with this process, so their epochs are not needed.
@@ -227,9 +253,9 @@ impl Extent {
     /// # Errors
     /// `NotSupported` for memory of other processes, and the refusals of [`UndoLog::keep`].
     pub fn answer_writer(&self, request: Unflushed, generation: u64, stripes: &[u32]) -> Result<WriterAnswer, Refusal> {
-        let Memory::Lent(_) = &self.memory else {
+        if self.written().is_none() {
             return Err(Refusal::new(Code::NotSupported, "this memory keeps no earlier content"));
-        };
+        }
         let mut undo_log = self.undo_log.lock_unpoisoned();
         match request {
             Unflushed::Ask if self.torn.load(Ordering::Acquire) == 0 => return Ok(WriterAnswer::NotTorn),
@@ -351,6 +377,19 @@ impl Extent {
     pub(crate) fn lent_memory(&self) -> Option<&LentMemory> {
         match &self.memory {
             Memory::Lent(memory) => Some(memory),
+            Memory::Small(_) | Memory::Owned(_) => None,
+        }
+    }
+
+    pub(crate) fn slot(&self) -> Option<&Slot> {
+        if let Memory::Small(slot) = &self.memory { Some(slot) } else { None }
+    }
+
+    /// The bitmap of the pages that were ever written, if the memory is the server's own.
+    fn written(&self) -> Option<&[AtomicU64]> {
+        match &self.memory {
+            Memory::Lent(memory) => Some(memory.written()),
+            Memory::Small(slot) => Some(slot.written()),
             Memory::Owned(_) => None,
         }
     }
@@ -453,6 +492,7 @@ impl Extent {
         match &self.memory {
             // Writes past this server could not be told from older content that is being copied here.
             Memory::Lent(memory) => (!self.is_incomplete() && memory.pin()).then(|| memory.span()),
+            Memory::Small(_) => None,
             Memory::Owned(pages) => (pages.is_plain() && !pages.is_on_gpu()).then(|| pages.span()),
         }
     }
@@ -487,6 +527,7 @@ impl Extent {
     fn span(&self) -> Span {
         match &self.memory {
             Memory::Lent(memory) => memory.span(),
+            Memory::Small(slot) => slot.span(),
             Memory::Owned(pages) => pages.span(),
         }
     }
@@ -518,9 +559,9 @@ impl Extent {
     /// Records that the pages of `range` have content. Call it before storing the bytes, so that no page is reported as
     /// zero while bytes land in it.
     pub fn mark_written(&self, range: Range) {
-        let Memory::Lent(memory) = &self.memory else { return };
+        let Some(written) = self.written() else { return };
         self.stored_bytes.fetch_add(range.length, Ordering::Relaxed);
-        let written = memory.written();
+        self.slot().inspect(|slot| slot.use_up_to(range.offset + range.length));
         let (first, last) = pages_of(range);
         for page in first..=last {
             let (word, bit) = (usize::try_from(page / 64).expect("a page index fits"), page % 64);
@@ -532,18 +573,12 @@ impl Extent {
 
     /// The state of one page.
     pub fn page(&self, page: u64) -> PageState {
-        match &self.memory {
-            Memory::Lent(memory) => {
-                let written = memory.written();
-                let word = usize::try_from(page / 64).expect("a page index fits");
-                if written[word].load(Ordering::Acquire) & (1 << (page % 64)) == 0 {
-                    PageState::Zero
-                } else {
-                    PageState::Present
-                }
-            }
-            Memory::Owned(pages) => pages.state(page),
+        if let Memory::Owned(pages) = &self.memory {
+            return pages.state(page);
         }
+        let word = usize::try_from(page / 64).expect("a page index fits");
+        let is_written = |written: &[AtomicU64]| written[word].load(Ordering::Acquire) & (1 << (page % 64)) != 0;
+        if self.written().is_some_and(is_written) { PageState::Present } else { PageState::Zero }
     }
 
     /// Whether no page of `range` was ever written.
@@ -576,8 +611,7 @@ impl Content for Extent {
     }
 
     fn is_empty(&self) -> bool {
-        let Memory::Lent(memory) = &self.memory else { return false };
-        memory.written().iter().all(|word| word.load(Ordering::Acquire) == 0)
+        self.written().is_some_and(|written| written.iter().all(|word| word.load(Ordering::Acquire) == 0))
     }
 
     fn is_written(&self, page: u64) -> bool {
@@ -585,9 +619,9 @@ impl Content for Extent {
     }
 
     fn clear_written(&self, page: u64) {
-        let Memory::Lent(memory) = &self.memory else { return };
+        let Some(written) = self.written() else { return };
         let word = usize::try_from(page / 64).expect("a page index fits");
-        memory.written()[word].fetch_and(!(1 << (page % 64)), Ordering::Release);
+        written[word].fetch_and(!(1 << (page % 64)), Ordering::Release);
     }
 }
 

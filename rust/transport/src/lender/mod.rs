@@ -17,4 +17,5 @@ pub(crate) mod spilling;
 pub(crate) mod store;
 pub(crate) mod undo_log;
 pub(crate) mod undo_log_file;
+mod watched;
 mod writers;

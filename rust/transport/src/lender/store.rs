@@ -1,6 +1,6 @@
 //! The extents that a server serves, by region and index.
 
-use std::collections::{BTreeMap, HashMap, btree_map};
+use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,8 @@ use weft_sys::lock::{MutexExt, RwLockExt};
 use weft_sys::memory::{PAGE_BYTES, trim_heap};
 use weft_sys::parcel::{Parcel, Unpacking, malformed};
 use weft_sys::promised_memory::{can_promise, promised_bytes, unpromised_memory};
-use weft_wire::{Code, Refusal};
+use weft_sys::slots::{InheritedSlabs, SLOT_BYTES, Slabs, Slot};
+use weft_wire::{Code, Refusal, STRIPE_BYTES};
 
 use crate::Caches;
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
@@ -23,6 +24,9 @@ use crate::lender::extent::{Extent, Memory, Pages, written_bytes};
 use crate::lender::revocation::{Bypass, Bypasses};
 use crate::lender::spilling::{SpillReport, Spiller};
 use crate::lender::undo_log_file::{InheritedFiles, UndoLogFile};
+use crate::lender::watched::Watched;
+
+const _: () = assert!(SLOT_BYTES as u64 == STRIPE_BYTES);
 
 /// Most extents of one server: a list that people can still read, and far more than one machine lends.
 const EXTENTS_MAX: usize = 65_536;
@@ -47,6 +51,9 @@ struct Table {
     /// Every region has at least one extent.
     regions: HashMap<Arc<str>, Served>,
     extent_count: usize,
+    /// The number and the size of the extents that are not small.
+    large_count: u64,
+    large_bytes: u64,
 }
 
 /// All extents that a server serves.
@@ -57,6 +64,7 @@ pub struct Store {
     undo_log_file: Arc<UndoLogFile>,
     caches: Arc<Caches>,
     pub(crate) backlogs: Arc<Backlogs>,
+    slabs: Slabs,
     /// The disk to which extents go; without one, they stay in memory. Without a spiller, they are files from the start.
     disk: RwLock<Option<Arc<DiskWatch>>>,
     spiller: RwLock<Option<Spiller>>,
@@ -71,6 +79,10 @@ impl Store {
     /// The caches, which use what the extents leave of the lent memory.
     pub fn caches(&self) -> &Arc<Caches> {
         &self.caches
+    }
+
+    pub(crate) fn watched(&self) -> &Watched {
+        &self.backlogs.watched
     }
 
     /// Sets the folder on whose disk the kernel may move the pages of later extents when programs need the memory.
@@ -112,19 +124,56 @@ impl Store {
     /// # Errors
     /// As there.
     pub fn reserve_copy(&self, region_id: &str, index: u32, size_bytes: u64, generation: u64) -> Result<(), Refusal> {
+        self.as_copy(region_id, index, || self.reserve(region_id, index, size_bytes, generation))
+    }
+
+    /// Reserves the first `small_bytes` of an extent of one stripe. Its other pages are allocated when they are written.
+    ///
+    /// # Errors
+    /// As [`Store::reserve`].
+    pub fn reserve_small(
+        &self,
+        region_id: &str,
+        index: u32,
+        small_bytes: u64,
+        generation: u64,
+        is_copy: bool,
+    ) -> Result<(), Refusal> {
+        let reserve = || {
+            if self.is_reserved(region_id, index, STRIPE_BYTES)? {
+                return Ok(());
+            }
+            let slot = self.await_memory(small_bytes).and_then(|()| self.slabs.allocate(small_bytes as usize));
+            let slot = slot.map_err(|error| no_memory(region_id, index, small_bytes, &error))?;
+            self.insert(region_id, index, generation, Memory::Small(slot)).map(drop)
+        };
+        if is_copy { self.as_copy(region_id, index, reserve) } else { reserve() }
+    }
+
+    fn as_copy(
+        &self,
+        region_id: &str,
+        index: u32,
+        reserve: impl FnOnce() -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
         let is_new = self.find(region_id, index).is_none();
-        self.reserve(region_id, index, size_bytes, generation)?;
+        reserve()?;
         if let Some(extent) = self.find(region_id, index).filter(|_| is_new) {
-            extent.copying.is_under_way.store(true, Ordering::Release);
+            extent.copying.is_under_way.store(true, Ordering::SeqCst);
+            self.watched().add(&extent);
         }
         Ok(())
     }
 
+    /// The memory that the extents take.
+    pub fn held_bytes(&self) -> u64 {
+        self.table.read_unpoisoned().large_bytes + self.slabs.used_bytes()
+    }
+
     /// The extents whose last flush was interrupted, each with the number that replicas of the same content share.
     pub fn torn(&self) -> Vec<(String, u32, u64)> {
-        let table = self.table.read_unpoisoned();
-        let extents = table.regions.values().flat_map(|served| served.extents.values());
-        let useful = extents.filter(|extent| !extent.copying.is_spoiled.load(Ordering::Acquire));
+        let extents = self.watched().all();
+        let useful = extents.iter().filter(|extent| !extent.copying.is_spoiled.load(Ordering::Acquire));
         let marks = useful.map(|extent| (extent, extent.torn.load(Ordering::Acquire)));
         marks.filter(|(_, mark)| *mark != 0).map(|(one, mark)| (one.region_id.to_string(), one.index, mark)).collect()
     }
@@ -155,16 +204,18 @@ impl Store {
         self.extents_with(|extent| !extent.backlog.lock_unpoisoned().is_empty())
     }
 
-    /// For each region, the bytes that peers have asked to read or write in the extents that are held now.
+    /// The bytes that peers have asked to read or write in the extents that are held now, for each region that is not small and idle.
     pub fn requested_bytes(&self) -> Vec<(String, u64)> {
-        let table = self.table.read_unpoisoned();
+        let (watched, table) = (self.watched().all(), self.table.read_unpoisoned());
+        let used = watched.iter().filter(|extent| extent.requested_bytes.load(Ordering::Relaxed) > 0);
+        let ids: BTreeSet<_> = used.map(|extent| &extent.region_id).collect();
         let of = |extent: &Arc<Extent>| extent.requested_bytes.load(Ordering::Relaxed);
-        table.regions.iter().map(|(id, served)| (id.to_string(), served.extents.values().map(of).sum())).collect()
+        let total = |id: &Arc<str>| Some((id.to_string(), table.regions.get(id)?.extents.values().map(of).sum()));
+        ids.into_iter().filter_map(total).collect()
     }
 
     fn extents_with(&self, has: impl Fn(&Extent) -> bool) -> Vec<(String, u32)> {
-        let table = self.table.read_unpoisoned();
-        let extents = table.regions.values().flat_map(|served| served.extents.values());
+        let extents = self.watched().all().into_iter();
         extents.filter(|extent| has(extent)).map(|extent| (extent.region_id.to_string(), extent.index)).collect()
     }
 
@@ -182,35 +233,32 @@ impl Store {
                 format!("an extent of {size_bytes} bytes cannot be reserved: it must be a whole number of pages"),
             ));
         };
-        if let Some(extent) = self.find(region_id, index) {
-            if extent.size_bytes() == size_bytes {
-                return Ok(());
-            }
-            return Err(Refusal::new(
-                Code::Busy,
-                format!("extent {index} of region {region_id} is reserved with a different size; release it first"),
-            ));
+        if self.is_reserved(region_id, index, size_bytes)? {
+            return Ok(());
         }
-        let no_memory = |error: std::io::Error| {
-            Refusal::new(
-                Code::NoMemory,
-                format!(
-                    "{size_bytes} bytes for extent {index} of region {region_id} cannot be allocated: {error}; lend less"
-                ),
-            )
-        };
         self.check_descriptors()?;
         let words_bytes = written_bytes(size_bytes);
         let whole = usize::try_from(words_bytes).ok().and_then(|words| len.checked_add(words));
         let whole = whole.ok_or_else(|| io::ErrorKind::OutOfMemory.into());
-        let memory = whole.and_then(|whole| self.allocate(whole, len)).map_err(no_memory)?;
+        let memory = whole.and_then(|whole| self.allocate(whole, len));
+        let memory = memory.map_err(|error| no_memory(region_id, index, size_bytes, &error))?;
         self.lend(region_id, index, generation, memory).map(drop)
+    }
+
+    fn is_reserved(&self, region_id: &str, index: u32, size_bytes: u64) -> Result<bool, Refusal> {
+        match self.find(region_id, index) {
+            Some(extent) if extent.size_bytes() != size_bytes => Err(Refusal::new(
+                Code::Busy,
+                format!("extent {index} of region {region_id} is reserved with a different size; release it first"),
+            )),
+            found => Ok(found.is_some()),
+        }
     }
 
     /// Refuses an extent whose two descriptors would leave too few for connections.
     fn check_descriptors(&self) -> Result<(), Refusal> {
         let limit = weft_sys::files::open_files_limit();
-        let count = self.table.read_unpoisoned().extent_count as u64;
+        let count = self.table.read_unpoisoned().large_count;
         if 2 * count < limit - SPARE_FILES.min(limit / 2) {
             return Ok(());
         }
@@ -231,12 +279,22 @@ impl Store {
         let (mut frozen, mut parcel) = (self.frozen.lock_unpoisoned(), Parcel::default());
         *frozen = self.table.read_unpoisoned().regions.values().flat_map(|one| one.extents.values().cloned()).collect();
         let lent: Vec<_> = frozen.iter().filter_map(|extent| Some((extent, extent.lent_memory()?))).collect();
+        let small: Vec<_> = frozen.iter().filter_map(|extent| Some((extent, extent.slot()?))).collect();
+        let in_order: Vec<_> = lent.iter().map(|it| it.0).chain(small.iter().map(|it| it.0)).collect();
         parcel.list(lent.into_iter(), |(extent, memory), parcel| {
-            parcel.bytes(extent.region_id.as_bytes());
-            parcel.number(extent.index.into());
-            parcel.number(extent.gate.generation());
+            pack_name(extent, parcel);
             memory.pack(parcel);
             extent.pack_writes(parcel);
+        });
+        parcel.list(small.into_iter(), |(extent, slot), parcel| {
+            pack_name(extent, parcel);
+            slot.pack(parcel);
+            extent.pack_writes(parcel);
+        });
+        parcel.list(in_order.into_iter(), |extent, parcel| {
+            let (generation, length) = *extent.length.lock_unpoisoned();
+            parcel.number(generation);
+            parcel.number(length);
         });
         parcel
     }
@@ -247,9 +305,8 @@ impl Store {
     /// The parcel is malformed, or this process is out of descriptors or addresses.
     pub fn unpack(&self, mut parcel: Unpacking<'_>) -> io::Result<()> {
         let mut inherited = InheritedFiles::default();
-        *self.frozen.lock_unpoisoned() = parcel.list(|parcel| {
-            let region_id = str::from_utf8(parcel.bytes()?).map_err(|_| malformed())?;
-            let (index, generation, memory) = (parcel.number()?, parcel.number()?, LentMemory::unpack(parcel)?);
+        let mut extents: Vec<_> = parcel.list(|parcel| {
+            let ((region_id, index, generation), memory) = (unpack_name(parcel)?, LentMemory::unpack(parcel)?);
             if (size_of_val(memory.written()) as u64) < written_bytes(memory.span().len() as u64)
                 || memory.span().is_empty()
             {
@@ -258,6 +315,21 @@ impl Store {
             let extent = self.lend(region_id, index, generation, memory).map_err(|_| malformed())?;
             extent.unpack_writes(parcel, &mut inherited).map(|()| extent)
         })?;
+        // Format 1 ends here.
+        if !parcel.is_finished() {
+            let mut slabs = InheritedSlabs::default();
+            extents.extend(parcel.list::<_, Vec<_>>(|parcel| {
+                let ((region_id, index, generation), slot) =
+                    (unpack_name(parcel)?, self.slabs.unpack(parcel, &mut slabs)?);
+                let extent = self.insert(region_id, index, generation, Memory::Small(slot)).map_err(|_| malformed())?;
+                extent.unpack_writes(parcel, &mut inherited)?;
+                self.watched().add(&extent);
+                Ok(extent)
+            })?);
+            let lengths: Vec<_> = parcel.list(|parcel| Ok((parcel.number()?, parcel.number()?)))?;
+            extents.iter().zip(lengths).for_each(|(extent, length)| *extent.length.lock_unpoisoned() = length);
+        }
+        *self.frozen.lock_unpoisoned() = extents;
         parcel.finish()
     }
 
@@ -265,18 +337,25 @@ impl Store {
     pub fn thaw(&self) {
         let frozen = std::mem::take(&mut *self.frozen.lock_unpoisoned());
         frozen.iter().filter_map(|extent| extent.lent_memory()).for_each(LentMemory::thaw);
+        frozen.iter().filter_map(|extent| extent.slot()).for_each(Slot::thaw);
     }
 
-    /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
-    fn allocate(&self, len: usize, content: usize) -> io::Result<LentMemory> {
-        let _alone = self.allocating.lock_unpoisoned();
+    /// Fails unless so much memory is available, or becomes so because an extent was just released.
+    fn await_memory(&self, len: u64) -> io::Result<()> {
         let released_at = *self.released_at.lock_unpoisoned();
-        while unpromised_memory().is_some_and(|memory| len as u64 > memory.available) {
+        while unpromised_memory().is_some_and(|memory| len > memory.available) {
             if released_at.is_none_or(|at| clock::since(at) > FREEING_MAX) {
                 return Err(io::ErrorKind::OutOfMemory.into());
             }
             std::thread::sleep(FREEING_MAX / 200);
         }
+        Ok(())
+    }
+
+    /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
+    fn allocate(&self, len: usize, content: usize) -> io::Result<LentMemory> {
+        let _alone = self.allocating.lock_unpoisoned();
+        self.await_memory(len as u64)?;
         if self.spiller.read_unpoisoned().is_some() {
             return LentMemory::spillable("weft-extent", len, content, self.backing(len as u64, true));
         }
@@ -311,7 +390,7 @@ impl Store {
         if table.extent_count >= EXTENTS_MAX {
             return Err(Refusal::new(Code::TooLarge, format!("{EXTENTS_MAX} extents are already served")));
         }
-        let Table { regions, extent_count } = &mut *table;
+        let Table { regions, extent_count, large_count, large_bytes } = &mut *table;
         let name = Arc::<str>::from(region_id);
         let served = regions.entry(Arc::clone(&name)).or_insert_with(|| Served {
             gate: Arc::new(Gate::new(Arc::clone(&name), generation, Arc::clone(&self.bypasses))),
@@ -331,6 +410,11 @@ impl Store {
                     Arc::clone(&self.undo_log_file),
                 )));
                 *extent_count += 1;
+                if extent.slot().is_none() {
+                    *large_count += 1;
+                    *large_bytes += extent.size_bytes();
+                    self.watched().add(extent);
+                }
                 Ok(Arc::clone(extent))
             }
         }
@@ -362,11 +446,15 @@ impl Store {
     pub fn release(&self, region_id: &str, index: u32) {
         {
             let mut table = self.table.write_unpoisoned();
-            let Table { regions, extent_count } = &mut *table;
+            let Table { regions, extent_count, large_count, large_bytes } = &mut *table;
             if let Some(served) = regions.get_mut(region_id) {
                 if let Some(extent) = served.extents.remove(&index) {
                     extent.released.store(true, Ordering::Release);
                     *extent_count -= 1;
+                    if extent.slot().is_none() {
+                        *large_count -= 1;
+                        *large_bytes -= extent.size_bytes();
+                    }
                     *self.released_at.lock_unpoisoned() = Some(clock::now());
                 }
                 if served.extents.is_empty() {
@@ -412,6 +500,23 @@ impl Store {
         list.sort();
         list
     }
+}
+
+fn no_memory(region_id: &str, index: u32, size_bytes: u64, error: &io::Error) -> Refusal {
+    let detail =
+        format!("{size_bytes} bytes for extent {index} of region {region_id} cannot be allocated: {error}; lend less");
+    Refusal::new(Code::NoMemory, detail)
+}
+
+fn pack_name(extent: &Extent, parcel: &mut Parcel) {
+    parcel.bytes(extent.region_id.as_bytes());
+    parcel.number(extent.index.into());
+    parcel.number(extent.gate.generation());
+}
+
+/// The region, the index and the generation.
+fn unpack_name<'a>(parcel: &mut Unpacking<'a>) -> io::Result<(&'a str, u32, u64)> {
+    Ok((str::from_utf8(parcel.bytes()?).map_err(|_| malformed())?, parcel.number()?, parcel.number()?))
 }
 
 #[cfg(test)]

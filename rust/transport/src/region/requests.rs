@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use weft_sys::memory::{Span, Spans};
-use weft_wire::{FEATURE_STRIDES, Flags, Header, Kind, RANGES_MAX, Range, STRIPE_BYTES, Stride, UnflushedExtents};
+use weft_wire::{
+    FEATURE_LENGTHS, FEATURE_STRIDES, Flags, Header, Kind, LENGTH_TOPIC, RANGES_MAX, Range, STRIPE_BYTES, Stride,
+    UnflushedExtents,
+};
 
 use crate::region::homes::Homes;
 use crate::region::replicas::RegionRouter;
@@ -76,7 +79,11 @@ impl Request {
 
     /// The features of the handshake that it needs.
     pub fn features(&self) -> u64 {
-        if self.frame().is_some_and(|frame| frame.stride.is_some()) { FEATURE_STRIDES } else { 0 }
+        match self {
+            Self::Message(LENGTH_TOPIC, _) => FEATURE_LENGTHS,
+            _ if self.frame().is_some_and(|frame| frame.stride.is_some()) => FEATURE_STRIDES,
+            _ => 0,
+        }
     }
 
     /// What is sent. A message carries the newest grant.

@@ -120,7 +120,9 @@ impl Shared {
                     return Err(read_only(&grant.region_id));
                 }
                 let _inside = extent.gate.enter(grant.generation)?;
-                extent.answer_writer(request, grant.generation, stripes).map(WriterAnswer::byte)
+                let answer = extent.answer_writer(request, grant.generation, stripes);
+                self.store.watched().add(&extent);
+                answer.map(WriterAnswer::byte)
             })
             .collect()
     }
@@ -134,6 +136,21 @@ impl Shared {
         };
         let (_, extent) = self.extent_of(u64::from(*index), about.incarnation, about.grant)?;
         Ok(self.store.backlogs.is_forwarded(&extent, Forwarding::mark_of(stripes), ticket))
+    }
+
+    /// Answers a message of [`weft_wire::LENGTH_TOPIC`].
+    pub fn answer_length(&self, payload: &[u8]) -> Result<Vec<u8>, Refusal> {
+        let about = UnflushedExtents::decode(payload)?;
+        let [(index, halves)] = &about.extents[..] else {
+            return Err(Refusal::new(Code::TooLarge, "a message about an array's length names one extent"));
+        };
+        let (grant, extent) = self.extent_of(u64::from(*index), about.incarnation, about.grant)?;
+        let announced = Forwarding::mark_of(halves);
+        if announced.is_some() && !grant.rights.can_write() {
+            return Err(read_only(&grant.region_id));
+        }
+        let _inside = extent.gate.enter(grant.generation)?;
+        Ok(extent.raise_length(grant.generation, announced.unwrap_or(0)).to_le_bytes().to_vec())
     }
 
     /// Answers a request for the digest of a stripe; see [`weft_wire::STRIPE_DIGEST_TOPIC`].

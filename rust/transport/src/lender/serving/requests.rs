@@ -9,10 +9,10 @@ use std::sync::{Arc, Weak};
 use weft_sys::memory::Spans;
 use weft_wire::{
     CACHE_GRANT_TOPIC, CACHE_PROBE_BYTES, CACHE_PROBE_TAG, CACHE_PROBE_TOPIC, CacheOperation, ClientHello, ClientProof,
-    Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_POSTCARD,
-    FEATURE_STRIDES, FEATURES_ALWAYS, FORWARDING_TOPIC, Flags, Forwarding, Header, Hello, Kind, PAGE_BYTES,
-    PLUGIN_TOPIC, RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC,
-    ServerHello, Stride, UNENCRYPTED_PEERS_TOPIC, Unflushed, range_version_mismatch,
+    Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_DUPLEX, FEATURE_LENGTHS,
+    FEATURE_POSTCARD, FEATURE_STRIDES, FEATURES_ALWAYS, FORWARDING_TOPIC, Flags, Forwarding, Header, Hello, Kind,
+    LENGTH_TOPIC, PAGE_BYTES, PLUGIN_TOPIC, RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES,
+    STRIPE_DIGEST_TOPIC, ServerHello, Stride, UNENCRYPTED_PEERS_TOPIC, Unflushed, range_version_mismatch,
 };
 
 use super::Counters;
@@ -225,6 +225,7 @@ impl Session {
                 let supported = FEATURES_ALWAYS
                     | FEATURE_POSTCARD
                     | FEATURE_STRIDES
+                    | FEATURE_LENGTHS
                     | if shared.duplexes.is_open() { FEATURE_DUPLEX } else { 0 }
                     | if identity.compression == Compression::Off { 0 } else { FEATURE_COMPRESSION }
                     | if identity.has_checksums && !self.is_encrypted { FEATURE_CHECKSUMS } else { 0 };
@@ -294,6 +295,9 @@ impl Session {
         }
         if header.tag == STRIPE_DIGEST_TOPIC {
             return Ok(Answer::reply(header.request, shared.answer_digest(&payload)?));
+        }
+        if header.tag == LENGTH_TOPIC {
+            return Ok(Answer::reply(header.request, shared.answer_length(&payload)?));
         }
         if header.tag == FORWARDING_TOPIC {
             let ticket = Ticket { event_loop: self.event_loop, connection: self.connection, request: header.request };
@@ -414,6 +418,7 @@ impl Session {
             }
         }
         Counters::add(&extent.requested_bytes, header.length);
+        shared.store.watched().add(&extent);
         Counters::add(&shared.counters.reads, 1);
         Counters::add(&shared.counters.read_bytes, reply.length);
         if header.flags.has(Flags::SPARSE) {
@@ -447,6 +452,7 @@ impl Session {
         }
         drop(extent.gate.enter(handle.generation)?);
         Counters::add(&extent.requested_bytes, header.length);
+        shared.store.watched().add(&extent);
         let stride = header.flags.has(Flags::STRIDED).then(|| checked_stride(header, &extent)).transpose()?;
         let ranges =
             if header.count == 0 { vec![Range { offset: header.offset, length: header.length }] } else { ranges };
