@@ -105,6 +105,9 @@ class FakeMemory:
     def provisional_extents(self) -> list[tuple[str, int]]:
         return []
 
+    def lost_extents(self) -> list[tuple[str, int]]:
+        return []
+
     def spoiled_extents(self) -> list[tuple[str, int]]:
         return []
 

@@ -160,7 +160,7 @@ class HeartbeatSender:
         uploaded = asyncio.Event() if self._object_worker is None else self._object_worker.uploaded
         if self._holdings.behind:
             await wait_for_first(self._clock.sleep(_BUSY_S), self._reservation_worker.changed.wait(), uploaded.wait())
-        if self._memory.counters().get("lost_extents"):
+        if self._memory.lost_extents():
             await self._reservation_worker.give_up_lost()
         self._reservation_worker.changed.clear()
         self._caches = await self._memory.report_caches(self._offered_bytes)

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from weft._native import ArrayAccess, ArrayChannel
@@ -32,7 +32,7 @@ class OwnNode(NamedTuple):
 
 @dataclass
 class _Link:
-    channel: ArrayChannel = field(default_factory=ArrayChannel)
+    channel: ArrayChannel
     followers: Followers | None = None
     access: ArrayAccess | None = None
     renew_s: float = 0.0
@@ -50,9 +50,7 @@ class FollowerLinks:
     @contextmanager
     def use(self, key: ExtentKey, followers: Followers) -> Iterator[tuple[ArrayChannel, ArrayAccess | None]]:
         """An extent's channel, and its access unless it has no followers."""
-        link = self._links.pop(key, None) or _Link()
-        if len(self._links) >= _LINKS_MAX:
-            self._forget_oldest()
+        link = self._links.pop(key, None) or _Link(self._spare_channel())
         self._links[key] = link
         if link.followers != followers or time.time() > link.renew_s:
             link.access = self._access(key, followers) if followers.nodes else None
@@ -61,12 +59,17 @@ class FollowerLinks:
         yield link.channel, link.access
         link.has_failed = False
 
-    def _forget_oldest(self) -> None:
-        """One that has failed is kept until its grant has expired, and with it the bytes that are on their way."""
+    def _spare_channel(self) -> ArrayChannel:
+        """A new channel, or at the limit that of the oldest link, which saves connecting again.
+
+        One that has failed is kept until its grant has expired, and with it the bytes that are on their way.
+        """
         expired_s = time.time() - _GRANT_S / 2
         spare = (key for key, link in self._links.items() if not link.has_failed or link.renew_s < expired_s)
-        if (oldest := next(spare, None)) is not None:
-            del self._links[oldest]
+        if len(self._links) < _LINKS_MAX or (oldest := next(spare, None)) is None:
+            return ArrayChannel()
+        link = self._links.pop(oldest)
+        return ArrayChannel() if link.has_failed else link.channel
 
     def _access(self, key: ExtentKey, followers: Followers) -> ArrayAccess:
         own, (region_id, index) = self._own, key

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 import weft
+from harness.waiting import wait_until
 from tests.process.conftest import MIB
 from weft import errors
 
@@ -66,8 +67,9 @@ def test_damaged_array_grows_only_after_its_repair_and_can_lose_more(pool):
     first = x.repair()[0]
     x[first] = CONTENT[first]
     assert x.append(CONTENT[:500]) == 1000
-    pool.lend("c")
-    lose(pool, "b")
+    pool.nodes["b"].child.process.kill()
+    pool.lend("b")
+    wait_until(lambda: x.region.info.lost_extents)
     assert x.repair() == [slice(0, 1500)]
     x.resize((0, 1100))
     x.resize((2, 1100))
