@@ -94,7 +94,7 @@ class Memory(Protocol):
         """Evict blocks until each of these caches takes at most its share of bytes."""
 
     def counters(self) -> Mapping[str, int]:
-        """Counters of the served requests, and the state of the disk: `spill_obstacle` and `lost_extents`, if not 0."""
+        """Counters of the served requests, and `spill_obstacle` unless it is 0."""
 
     def spill_report(self) -> tuple[int, str | None]:
         """The bytes of extents that have spilled to the disk, and why extents cannot go there, or None."""
@@ -224,14 +224,13 @@ class NativeMemory:
 
     def counters(self) -> Mapping[str, int]:
         obstacle = self._lender.server.spill_obstacle() if self.rdma is None else "pinned"
-        disk = {"spill_obstacle": obstacle_number(obstacle), "lost_extents": len(self.lost_extents())}
         protection = (
             "tls" if uses_tls() else "none" if config.text_of(os.environ, "WEFT_CHECKSUMS") == "off" else "checksums"
         )
         return {
             **self._traffic.limited(self._lender.counters()),
             "protection": PROTECTIONS.index(protection),
-            **{name: number for name, number in disk.items() if number},
+            **({"spill_obstacle": number} if (number := obstacle_number(obstacle)) else {}),
         }
 
     def spill_report(self) -> tuple[int, str | None]:
