@@ -7,6 +7,7 @@ document lists the routes in the order of this table.
 from typing import Final
 
 from weft.api.arrays import ARRAYS
+from weft.api.attributes import ATTRIBUTES
 from weft.api.caches import CACHES
 from weft.api.chain import CHAIN
 from weft.api.cluster import CLUSTER
@@ -41,6 +42,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *RANGES,
     *REGIONS,
     *ARRAYS,
+    *ATTRIBUTES,
     *ENGINE_NODES,
     *PLACEMENT,
     *OBJECTS,

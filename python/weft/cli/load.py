@@ -37,8 +37,8 @@ def load(
 ) -> None:
     """Load an array, a table or a model into the pool.
 
-    SOURCE is a path or an fsspec URL of a .npy, .npz, safetensors, Parquet or Arrow IPC file, or of a folder of Parquet
-    or safetensors files. NAME defaults to its name without the suffix.
+    SOURCE is a path or an fsspec URL of a .npy, .npz, safetensors, Parquet or Arrow IPC file, of a zarr array, or of a
+    folder of Parquet or safetensors files. NAME defaults to its name without the suffix.
     """
     try:
         with _file_errors(source):
@@ -53,19 +53,25 @@ def load(
 @click.command()
 @click.argument("name")
 @click.argument("file")
+@click.option("--zarr-format", type=click.IntRange(2, 3), help="Save an array as zarr in this format; by default 3.")
 @with_cluster
-def save(name: str, file: str, cluster: Cluster) -> None:
+def save(name: str, file: str, zarr_format: int | None, cluster: Cluster) -> None:
     """Save an array, a table or a model to a file.
 
-    FILE is a path or an fsspec URL. Its suffix selects the format: .npy, .npz, .safetensors, .parquet, .arrow, .feather
-    or .arrows. An existing file is replaced only on success.
+    FILE is a path or an fsspec URL. Its suffix selects the format: .npy, .npz, .zarr, .safetensors, .parquet, .arrow,
+    .feather or .arrows. For xarray, name a member of a zarr group, as in data.zarr/temperature.
+    An existing file is replaced only on success.
     """
     description = cluster.region(name).info.array
     if description is None:
         raise CommandFailed(f"{name!r} is a region without a dtype and a shape; save it with `weft region save`")
-    found = cluster.shared_values()[name] if description.descr is None else cluster.array(name)
+    if description.descr is None and zarr_format is not None:
+        raise CommandFailed(f"{name!r} is a shared value, and only arrays are saved as zarr; omit --zarr-format")
     with _file_errors(file):
-        found.save(file)
+        if description.descr is None:
+            cluster.shared_values()[name].save(file)
+        else:
+            cluster.array(name).save(file, zarr_format=zarr_format)
     click.echo(f"saved {name} to {redact(file)}", err=own_descriptor(file) is not None)
 
 

@@ -1,7 +1,7 @@
 """`weft region load|save|copy`: moves content between files and regions."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -74,9 +74,15 @@ def save_region(name: str, file: Path, cluster: Cluster) -> None:
 @with_cluster
 def copy_region(source: str, name: str, replicas: int | None, cluster: Cluster) -> None:
     """Copy a sealed region to a new sealed region."""
+    from weft.client.arrays.attributes import read_attributes
+    from weft.client.named_data import is_array
+    from weft.client.regions.array_link import RegionKey
+
     original = cluster.region(source)
     with attach_unmapped(cluster, original.name) as content:
-        _make(cluster, name, original.size_bytes, replicas, content.read, original.info.array)
+        info = original.info
+        attributes = read_attributes(cluster, RegionKey.of(info)) if is_array(info) else None
+        _make(cluster, name, original.size_bytes, replicas, content.read, info.array, attributes)
     click.echo(f"region {name} holds the {format_size(original.size_bytes)} of {source}, and is sealed")
 
 
@@ -101,6 +107,7 @@ def _make(
     replicas: int | None,
     read: Callable[[int, int], bytes | memoryview],
     array: ArrayDescription | None = None,
+    attributes: Mapping[str, str] | None = None,
 ) -> Region:
     """Create, fill and seal a region. Deletes it if that fails, so that no half-filled region stays."""
     if any(name in (one.name, one.info.alias) for one in cluster.regions()):
@@ -110,6 +117,11 @@ def _make(
         cluster.ask(cluster.coordinator.plan_array(name, size_bytes, array, wanted, temporary=False))
     made = cluster.region(name, size=size_bytes, replicas=replicas)
     try:
+        if attributes:
+            from weft.client.arrays.attributes import change_attributes
+            from weft.client.regions.array_link import RegionKey
+
+            change_attributes(cluster, RegionKey.of(made.info), attributes)
         with (
             attach_unmapped(cluster, name, writes=True) as content,
             progress_bar(f"filling {name}", size_bytes) as advance,

@@ -153,7 +153,8 @@ class Cluster(Session):
             shape: Create it with this shape, filled with zeros, unless it exists.
             dtype: Default: that of `data`, or float64.
             data: Create it as a copy of anything with a shape, a dtype and slicing, such as an array of zarr, h5py or
-                Dask. It is copied in blocks, and unless it is temporary, the name appears when that is done.
+                Dask. It is copied in blocks, and unless it is temporary, the name appears when that is done. Its
+                `attrs` are kept, except with a warning those that cannot be stored.
             replicas: The least number of copies. This returns once an existing array has them. Default: WEFT_REPLICAS,
                 or else 2, so that it survives the loss of any machine; 1 if it is temporary, and until the pool has a
                 second machine.
@@ -200,8 +201,8 @@ class Cluster(Session):
     ) -> "Array | SharedValue":
         """Load a file or a folder in bounded memory.
 
-        A `.npy` file becomes an `Array`. Parquet and Arrow IPC become a shared Arrow table, and safetensors and `.npz`
-        a shared dict.
+        A `.npy` file becomes an `Array`, and so does a zarr array or the only data variable of a zarr group. Parquet
+        and Arrow IPC become a shared Arrow table, and safetensors and `.npz` a shared dict.
 
         Each load lists its folder again, so it sees what other clients have written. Names that begin with `.` or `_`
         are ignored, except for folders named `_key=value`.

@@ -2,12 +2,14 @@
 
 
 class FixedAttributes:
-    """Refuses to set public attributes, such as h5py's `attrs`, which no other handle of the data would have."""
+    """Refuses to set public attributes, which no other handle of the data would have."""
 
     def __setattr__(self, name: str, value: object) -> None:
         if not name.startswith("_"):
+            has_attrs = hasattr(type(self), "attrs")
+            remedy = "use attrs[key] = value" if has_attrs else "keep it in a variable, or publish it with share()"
             raise AttributeError(
-                f"{name!r} of a weft.{type(self).__name__} cannot be set, because the cluster would not store it; keep "
-                "it in a variable, or publish it with share()"
+                f"{name!r} of a weft.{type(self).__name__} cannot be set, because the cluster would not store it; "
+                f"{remedy}"
             )
         super().__setattr__(name, value)

@@ -16,7 +16,10 @@ from weft.client.formats.location import Files, Location
 from weft.client.formats.npy import read_npy, read_npz
 from weft.client.formats.recognition import Format, format_of
 from weft.client.formats.safetensors import TensorReader
+from weft.client.formats.sliceable import sliceable_source
+from weft.client.formats.source_attributes import source_attributes
 from weft.client.formats.url_errors import unmasked
+from weft.client.formats.zarr_stores import Node, has_zarr_name, node_at, open_zarr
 from weft.client.sharing.stored_arrays import store_arrays, with_metadata
 from weft.model.errors import BadArgument, WeftError
 from weft.model.region import Replicas
@@ -50,13 +53,19 @@ def load(
     doubt = doubts.accept if as_is else doubts.refuse
     with redacted_errors(), _causes_named(source):
         source.forget_listings()
-        kind, files = choose_files(source, doubt) if source.is_folder() else (format_of(source), {source.name: source})
+        # An HTTP server may have the files of a store, and no page for its folder.
+        node = node_at(source) if has_zarr_name(source) else None
+        is_folder = node is not None or source.is_folder()
+        if is_folder and (node := node or node_at(source)) is not None:
+            _load_zarr(session, source, node, name, replicas, replaces)
+            return
+        kind, files = choose_files(source, doubt) if is_folder else (format_of(source), {source.name: source})
         if kind in ("npy", "npz"):
             with source.open() as file:
                 if kind == "npz":
                     store_arrays(session, name, read_npz(file), replicas, replaces)
                 else:
-                    store_array(session, name, array := read_npy(file), array.dtype, replicas, replaces)
+                    store_array(session, name, array := read_npy(file), array.dtype, {}, replicas, replaces)
         elif kind in ("safetensors", "index"):
             as_torch = find_spec("torch") is not None if tensors is None else tensors == "torch"
             with TensorReader(doubt, as_torch=as_torch) as reader:
@@ -66,6 +75,19 @@ def load(
             from weft.client.sharing.arrow_streaming import store_table
 
             store_table(session, name, _table(kind, source, files, doubt), replicas, replaces, doubt)
+
+
+def _load_zarr(
+    session: Session, source: Location, node: Node, name: str, replicas: Replicas, replaces: Replaces
+) -> None:
+    try:
+        array = open_zarr(source, node)
+        blocks = sliceable_source(array)
+        store_array(session, name, blocks, blocks.dtype, source_attributes(array), replicas, replaces)
+    except WeftError, NotImplementedError:
+        raise
+    except (KeyError, RuntimeError) as error:  # For incomplete metadata, and from codecs.
+        raise ValueError(f"it is damaged ({type(error).__name__}: {error}); copy it again") from error
 
 
 def _table(kind: Format, source: Location, files: Files, doubt: doubts.Doubt) -> "TableSource":

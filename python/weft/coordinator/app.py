@@ -19,6 +19,7 @@ from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
 from weft.coordinator.handlers.arrays import ArrayHandlers
 from weft.coordinator.handlers.attachments import AttachmentHandlers
+from weft.coordinator.handlers.attributes import AttributeHandlers
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.chain import ChainHandlers
 from weft.coordinator.handlers.cluster import ClusterHandlers
@@ -608,6 +609,7 @@ class Coordinator:
         )
         return (
             ArrayHandlers(writer, beats, self._lapsed, changes, self._clock, self.keys),
+            AttributeHandlers(writer),
             AttachmentHandlers(
                 writer, beats, self._leases, self._lapsed, faults, changes, self.keys, self._limits.attach_ms_max
             ),

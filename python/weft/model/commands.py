@@ -8,6 +8,7 @@ import msgspec
 
 from weft.model.access import Rotation
 from weft.model.array import ArrayDescription
+from weft.model.array_attributes import AttributeTexts
 from weft.model.attachment import Closing, Mode
 from weft.model.cache import CacheName
 from weft.model.constants import LedgerPolicy
@@ -231,6 +232,16 @@ class PublishRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     name: RegionName
     alias: RegionName
     keeps_existing: bool = False
+
+
+class ChangeAttributes(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Remove attributes of an array, or all if it `clears`, and then set `values`. The name must still have this id."""
+
+    name: RegionName
+    region_id: RegionId
+    values: AttributeTexts = ()
+    removed: tuple[str, ...] = ()
+    clears: bool = False
 
 
 class DeleteRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -459,6 +470,7 @@ Command = (
     | AddReplicas
     | AdjustReplicas
     | PublishRegion
+    | ChangeAttributes
     | DeleteRegion
     | FinishRegion
     | OpenAttachment

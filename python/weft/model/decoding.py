@@ -26,17 +26,17 @@ def decode_json[T](content: bytes | str, kind: type[T]) -> T:
         raise msgspec.DecodeError("JSON is not valid UTF-8") from None
 
 
-def check_nesting(content: bytes) -> None:
+def check_nesting(content: bytes, levels_max: int = NESTING_MAX) -> None:
     """Raise `msgspec.DecodeError` for JSON that is nested too deeply.
 
     Python's own limit depends on the thread's stack, so a value that one thread accepts could fail in another.
     """
-    if content.count(b"[") + content.count(b"{") <= NESTING_MAX:
+    if content.count(b"[") + content.count(b"{") <= levels_max:
         return
     # Without the escapes, every second part between quotes is a string.
     outside = b"".join(content.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2])
     steps = memoryview(outside.translate(_STEPS, _NO_BRACKETS)).cast("b")
-    if max(accumulate(steps), default=0) > NESTING_MAX:
+    if max(accumulate(steps), default=0) > levels_max:
         raise msgspec.DecodeError("JSON is nested too deeply")
 
 

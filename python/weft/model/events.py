@@ -12,6 +12,7 @@ import msgspec
 
 from weft.model.access import KnownKey, Rotation
 from weft.model.array import ArrayDescription
+from weft.model.array_attributes import AttributeTexts
 from weft.model.attachment import Closing, Mode
 from weft.model.cache import CacheId, CacheName, LenderList
 from weft.model.constants import LedgerPolicy
@@ -238,6 +239,14 @@ class RegionPublished(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=Fa
     alias: RegionName
 
 
+class AttributesChanged(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
+    """The array has lost the attributes in `removed`, and then got `values`: names with JSON texts."""
+
+    region_id: RegionId
+    values: AttributeTexts
+    removed: tuple[str, ...]
+
+
 class RegionDeletionBegun(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
     """The region's lenders have been asked to release it."""
 
@@ -420,6 +429,7 @@ Event = (
     | RegionUnsealed
     | ReplicasChanged
     | RegionPublished
+    | AttributesChanged
     | RegionDeletionBegun
     | RegionRemoved
     | AttachmentOpened

@@ -18,6 +18,7 @@ from typing import Final, Literal
 import msgspec
 
 from weft.model.array import ArrayDescription
+from weft.model.array_attributes import AttributeTexts
 from weft.model.ids import AttachmentId, Generation, Incarnation, NodeId, RegionId, RegionName
 from weft.model.stripes import STRIPE_BYTES
 
@@ -150,6 +151,7 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
     temporary: bool = False
     array: ArrayDescription | None = None
     alias: RegionName | None = None
+    attributes: AttributeTexts = ()
     created_by: str | None = None
     has_default_replicas: bool = False
 

@@ -80,7 +80,7 @@ def test_save_writes_the_named_file_or_fails(location: Folder) -> None:
     ("files", "cause"),
     [
         ({"a.csv": b"a\n1\n"}, "CSV"),
-        ({".zarray": b"{}", "0": b"chunk"}, "zarr.*data="),
+        ({".zarray": b"{}", "0": b"chunk"}, "cannot be loaded.*zarr_format"),
         ({"pytorch_model.bin": b"\x80\2", "LICENSE": b"text"}, "no safetensors.*pickle"),
         ({"a.parquet": part(1), "b.parquet": b"version https://git-lfs"}, "git lfs pull"),
         ({"a.safetensors": b"version https://git-lfs"}, "git lfs pull"),

@@ -13,6 +13,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from weft.api.arrays import ArrayGrant, ArrayGrantBody, PublishBody
+from weft.api.attributes import AttributesBody, AttributesInfo, AttributesStored
 from weft.api.caches import CacheBody, CacheDeletedBody, CacheInfo, CacheList
 from weft.api.chain import ChainStatus
 from weft.api.client.call import ApiCall, path_names
@@ -260,6 +261,15 @@ class CoordinatorApi:
         body = PublishBody(alias=alias, keeps_existing=keeps_existing, seals=True)
         publishing = self._ask("publish_region", RegionInfo, None, name, body=body)
         return self._needing(publishing, "seals", "publishing in one request")
+
+    def attributes(self, name: str, region_id: str, created_at: str) -> Flow[AttributesInfo]:
+        """The attributes of an array. Raises RegionNotFound if the name has become another's."""
+        query = {"region_id": region_id, "created_at": created_at}
+        return self._ask("show_attributes", AttributesInfo, None, name, query=query)
+
+    def change_attributes(self, name: str, body: AttributesBody) -> Flow[AttributesStored]:
+        """Atomically set and remove attributes of an array."""
+        return self._ask("change_attributes", AttributesStored, None, name, body=body)
 
     def find_or_plan_region(
         self,

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
 import weft.api.arrays
+import weft.api.attributes
 import weft.api.caches
 import weft.api.chain
 import weft.api.cluster
@@ -108,6 +109,10 @@ class Operations:
         """A grant for an array's elements. Lenders reject it once the array is sealed or its layout changes. (POST /regions/{name}/grants)"""
     def publish_region(self, name: str | int, *, alias: str, keeps_existing: bool = ..., seals: bool = ..., timeout: float | None = ...) -> weft.api.regions.RegionInfo:
         """Atomically assign an alias to a sealed region. The previous region is deleted after its last reader detaches. (POST /regions/{name}/publish)"""
+    def show_attributes(self, name: str | int, *, region_id: str, created_at: str, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesInfo:
+        """The attributes of an array. (GET /regions/{name}/attributes)"""
+    def change_attributes(self, name: str | int, *, region_id: str, created_at: str, values: Mapping[str, str] = ..., removed: Sequence[str] = ..., clears: bool = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesStored:
+        """Atomically set and remove attributes of an array. Together they can have 64 KiB. (POST /regions/{name}/attributes)"""
     def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., timeout: float | None = ...) -> weft.api.engine_nodes.RegistrationReply:
         """Register a node that runs engines, or update it. It must send heartbeats from then on. (POST /v2/nodes/register)"""
     def heartbeat(self, node_id: str | int, *, timestamp: str | None = ..., pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]] = ..., timeout: float | None = ...) -> weft.api.engine_nodes.HeartbeatReply:
@@ -304,6 +309,8 @@ class AsyncOperations:
     async def close_attachment(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., timeout: float | None = ...) -> weft.api.regions.AttachmentDetached: ...
     async def grant_array(self, name: str | int, *, holder: str, failed: Sequence[str] = ..., generation: int = ..., repair: bool = ..., forwards: bool = ..., timeout: float | None = ...) -> weft.api.arrays.ArrayGrant: ...
     async def publish_region(self, name: str | int, *, alias: str, keeps_existing: bool = ..., seals: bool = ..., timeout: float | None = ...) -> weft.api.regions.RegionInfo: ...
+    async def show_attributes(self, name: str | int, *, region_id: str, created_at: str, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesInfo: ...
+    async def change_attributes(self, name: str | int, *, region_id: str, created_at: str, values: Mapping[str, str] = ..., removed: Sequence[str] = ..., clears: bool = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesStored: ...
     async def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., timeout: float | None = ...) -> weft.api.engine_nodes.RegistrationReply: ...
     async def heartbeat(self, node_id: str | int, *, timestamp: str | None = ..., pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]] = ..., timeout: float | None = ...) -> weft.api.engine_nodes.HeartbeatReply: ...
     async def deregister_pool_node(self, node_id: str | int, *, timeout: float | None = ...) -> None: ...

@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from weft.client.arrays.assigned_value import broadcast_value
+from weft.client.arrays.attributes import Attributes
 from weft.client.arrays.copying import progress, read_masked, read_selection, write_selection
 from weft.client.arrays.indexing import Selection, leading_mask, select
 from weft.client.arrays.keep_alive import KeepAlive
@@ -28,6 +29,7 @@ from weft.client.formats.blocks import BlockSource, Index, bytes_of, read_blocks
 from weft.client.formats.element_types import as_tensor, dtype_of
 from weft.client.formats.location import Location, PathOrUrl
 from weft.client.formats.saving import counted, producer, suffix_of
+from weft.client.formats.zarr_saving import is_zarr_target, save_zarr
 from weft.client.objects.file_target import write_all
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
@@ -100,6 +102,11 @@ class Array(ArrayReductions, FixedAttributes):
             raise RegionNotFound(f"array {self.name!r} was deleted, and its name was reused", region=self.name)
         return Region(session, info)
 
+    @property
+    def attrs(self) -> Attributes:
+        """The attributes: a mutable mapping of JSON values, which every handle of the array sees."""
+        return Attributes(self._link.session, self._link.key)
+
     def read(self, index: Any = ..., *, out: NDArray[Any] | None = None) -> Any:
         """Return `self[index]`.
 
@@ -143,16 +150,25 @@ class Array(ArrayReductions, FixedAttributes):
         """
         return as_tensor(np.asarray(self.read(index)))
 
-    def save(self, file: PathOrUrl | IO[bytes], *, storage_options: Mapping[str, Any] | None = None) -> None:
-        """Write the array to a file in bounded memory. Concurrent assignments may be saved in part.
+    def save(
+        self,
+        file: PathOrUrl | IO[bytes],
+        *,
+        zarr_format: int | None = None,
+        storage_options: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Write the array to a file or a zarr store in bounded memory. Concurrent assignments may be saved in part.
 
         Args:
-            file: A path, an fsspec URL or an open file. The format is `.npy`, or `.npz` or `.safetensors` with that
-                suffix. An existing file is replaced only on success.
+            file: A path, an fsspec URL or an open file. The format is `.npy`, or `.npz`, `.safetensors` or `.zarr`
+                with that suffix. `data.zarr/name` is a member of a group, which xarray opens too. Only zarr keeps the
+                attributes. An existing file or zarr array is replaced only on success.
+            zarr_format: Save as zarr in format 2 or 3. Default: that of the group or of the replaced array, or else 3.
             storage_options: Passed to fsspec.
 
         Raises:
-            BadArgument: The suffix is that of another format, or the file cannot be written.
+            BadArgument: The suffix is that of another format, the format lacks the dtype, or the file cannot be
+                written.
             RegionNotFound: The array was deleted.
             PageUnavailable: A lender's part is lost or cannot be reached.
 
@@ -160,13 +176,17 @@ class Array(ArrayReductions, FixedAttributes):
         >>> np.load("counts.npy")
         array([1, 2, 3])
         """
-        source = BlockSource(self.shape, self._dtype, partial(read_blocks, self.shape, self._dtype, self._read_into))
-        with progress(f"saving {self.name}", self.nbytes) as advance:
-            if isinstance(file, str | os.PathLike) or not hasattr(file, "write"):
-                target = Location.of(file, storage_options)  # type: ignore[arg-type]
-                target.write(counted(producer(self.name, source, suffix_of(target)), advance))
-            else:
+        shape = self.shape
+        source = BlockSource(shape, self._dtype, partial(read_blocks, shape, self._dtype, self._read_into))
+        with progress(f"saving {self.name}", source.nbytes) as advance:
+            if zarr_format is None and not isinstance(file, str | os.PathLike) and hasattr(file, "write"):
                 counted(producer(self.name, source, ".npy"), advance)(partial(write_all, file))
+                return
+            target = Location.of(file, storage_options)  # type: ignore[arg-type]
+            if zarr_format is not None or is_zarr_target(target):
+                save_zarr(target, shape, self._dtype, self._read_into, self.attrs.asdict(), zarr_format, advance)
+            else:
+                target.write(counted(producer(self.name, source, suffix_of(target)), advance))
 
     def seal(self) -> Self:
         """Make the array read-only: later assignments raise RegionSealed. Reconciles the replicas.

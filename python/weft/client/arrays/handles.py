@@ -9,12 +9,14 @@ from numpy.typing import DTypeLike
 
 from weft.api.regions import RegionInfo
 from weft.client.arrays.array import Array
+from weft.client.arrays.attributes import change_attributes
 from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.opening import ShapeLike, create_region, describe_array, find_array, find_or_create_array
 from weft.client.arrays.staging import Replaces, check_name, fill, store_array
 from weft.client.connection.session import Session
 from weft.client.formats.element_types import numpy_dtype
 from weft.client.formats.sliceable import sliceable_source
+from weft.client.formats.source_attributes import source_attributes
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.model.errors import AttachmentConflict, BadArgument, RegionSealed
@@ -78,8 +80,9 @@ def create_from_data(
     if element.shape or (shape is not None and tuple(np.atleast_1d(np.asarray(shape))) != source.shape):
         raise BadArgument(f"the data has the shape {source.shape}; leave out `shape`, or reshape the data")
     old = check_name(session, name, replaces)
+    attributes = source_attributes(data)
     if not temporary:
-        store_array(session, name, source, element, replicas, replaces)
+        store_array(session, name, source, element, attributes, replicas, replaces)
         return open_array(session, link_of, name, None, None, replicas, temporary=False)
     # Publishing would make it permanent. Under its own name, it is deleted with this process too.
     if old is not None:
@@ -88,6 +91,7 @@ def create_from_data(
     info = create_region(session, name, size_bytes, description, replicas, temporary=True)
     try:
         array = open_array(session, link_of, name, source.shape, element, replicas, temporary=True)
+        change_attributes(session, RegionKey.of(info), attributes)
         fill(link_of(RegionKey.of(info)), name, [(source, element, len(description.header()))])
     except BaseException:
         Region(session, info).delete(force=True)

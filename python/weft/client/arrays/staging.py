@@ -5,7 +5,7 @@ See `ledger/core/shared_value.py`.
 
 import re
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from typing import Any, Final, Literal
 
@@ -13,6 +13,7 @@ import numpy as np
 
 from weft.api.regions import RegionInfo
 from weft.client.arrays.assigned_value import broadcast_value
+from weft.client.arrays.attributes import change_attributes
 from weft.client.arrays.copying import progress, write_selection
 from weft.client.arrays.indexing import select
 from weft.client.arrays.keep_alive import KeepAlive
@@ -114,11 +115,18 @@ def _is_deleted(session: Session, replaced: RegionInfo) -> bool:
 
 
 def store_array(
-    session: Session, name: str, source: BlockSource, dtype: np.dtype[Any], replicas: Replicas, replaces: Replaces
+    session: Session,
+    name: str,
+    source: BlockSource,
+    dtype: np.dtype[Any],
+    attributes: Mapping[str, str],
+    replicas: Replicas,
+    replaces: Replaces,
 ) -> None:
-    """Create a writable array with the elements of `source`, cast to `dtype`."""
+    """Create a writable array with the elements of `source`, cast to `dtype`, and attributes as JSON texts."""
     description, size_bytes = describe_array(dtype, source.shape)
     with staged(session, name, size_bytes, description, replicas, replaces) as link:
+        change_attributes(session, link.key, attributes)
         header = description.header()
         link.write((0, [], len(header)), 0, memoryview(header))
         fill(link, name, [(source, dtype, len(header))])

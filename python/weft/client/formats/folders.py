@@ -32,8 +32,6 @@ _NOT_DATA: Final = re.compile(
 def choose_files(folder: Location, doubt: Doubt) -> tuple[Format, Files]:
     """Raises ValueError if the folder has no complete model or table. A Delta Lake table has all its files."""
     files = folder.files()
-    if not files.keys().isdisjoint(("zarr.json", ".zarray", ".zgroup")):
-        raise ValueError("it is a zarr store; open it with zarr, and pass an array to array(name, data=...)")
     if is_delta_table(files):
         return "delta", files
     visible = {name: file for name, file in files.items() if not _HIDDEN.search(name)}

@@ -26,7 +26,7 @@ def producer(name: str, content: BlockSource | Tensors, suffix: str) -> Produce:
     if isinstance(content, BlockSource):
         if suffix in ("", ".npy"):
             return lambda write: write_npy(_as_numpy(content), write)
-        tensors, allowed = Tensors({name: content}, {}), ".npy, .npz or .safetensors"
+        tensors, allowed = Tensors({name: content}, {}), ".npy, .npz, .safetensors or .zarr"
     else:
         tensors, allowed = content, ".safetensors or .npz"
     if suffix == ".safetensors":

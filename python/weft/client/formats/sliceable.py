@@ -82,7 +82,10 @@ def _is_labelled(data: Any) -> bool:
 
 def _chunk_shape(data: Any, shape: Shape) -> Shape | None:
     """Blocks consist of whole chunks, so that none is decoded or computed twice. Dask lists every chunk's length."""
-    chunks = getattr(data, "chunks", None)
+    try:
+        chunks = getattr(data, "chunks", None)
+    except NotImplementedError:  # A zarr array with chunks of several sizes.
+        chunks = getattr(data, "read_chunk_sizes", None)
     if not isinstance(chunks, tuple) or len(chunks) != len(shape):
         return None
     return tuple(max(length) if isinstance(length, tuple) else length for length in chunks)

@@ -17,6 +17,7 @@ from msgspec import Meta
 
 from weft.model import commands
 from weft.model.access import KeyText
+from weft.model.array_attributes import ATTRIBUTES_BYTES_MAX
 from weft.model.constants import COUNT_MAX, MIB
 from weft.model.digest_encoding import DIGEST_BYTES, Digest
 from weft.model.endpoint import LID_MAX, QUEUE_PAIR_MAX, SEQUENCE_MAX, RdmaHalf, TcpHalf
@@ -48,6 +49,7 @@ def _text(pattern: str) -> Any:
 
 _PORT: Final = _number(1, 65_535)
 _SIGNERS: Final = GenericAlias(tuple, (_number(1, COMMITTEE_MEMBERS_MAX), ...))
+_ATTRIBUTE_TEXT: Final = Annotated[str, Meta(max_length=ATTRIBUTES_BYTES_MAX)]
 _OF_TYPE: Final[dict[Any, Any]] = {
     int: _number(0),
     float: Annotated[float, Meta(ge=0, le=1e9)],
@@ -67,6 +69,10 @@ _OF_FIELD: Final[dict[type, dict[str, Any]]] = {
         "replicas": _number(1, REGION_REPLICAS_MAX) | None,
     },
     commands.AddReplicas: {"replicas": _number(1, REGION_REPLICAS_MAX)},
+    commands.ChangeAttributes: {
+        "values": GenericAlias(tuple, (GenericAlias(tuple, (_ATTRIBUTE_TEXT, _ATTRIBUTE_TEXT)), ...)),
+        "removed": GenericAlias(tuple, (_ATTRIBUTE_TEXT, ...)),
+    },
     commands.RegisterObject: {"replicas_wanted": _number(1, REPLICA_COUNT_MAX)},
     commands.RequestReceipt: {"workload_id": _bytes(32), "blob_hash": _bytes(32)},
     commands.DefineCache: {"size_bytes": _number(MIB) | None},

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from weft.ledger.core import (
     access,
+    array_attributes,
     attachment,
     cache,
     cluster,
@@ -60,6 +61,7 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
     commands.SealRegion: region.decide_seal_region,
     commands.UnsealRegion: region.decide_unseal_region,
     commands.PublishRegion: shared_value.decide_publish_region,
+    commands.ChangeAttributes: array_attributes.decide_change_attributes,
     commands.DeleteRegion: region.decide_delete_region,
     commands.FinishRegion: region.decide_finish_region,
     commands.OpenAttachment: attachment.decide_open_attachment,
@@ -119,6 +121,7 @@ APPLICATIONS: Final[dict[type, Callable[[Draft, Any], None]]] = {
     events.RegionSealed: region.apply_region_sealed,
     events.RegionUnsealed: region.apply_region_unsealed,
     events.RegionPublished: shared_value.apply_region_published,
+    events.AttributesChanged: array_attributes.apply_attributes_changed,
     events.RegionDeletionBegun: region.apply_region_deletion_begun,
     events.RegionRemoved: region.apply_region_removed,
     events.AttachmentOpened: attachment.apply_attachment_opened,
