@@ -18,6 +18,7 @@ OPTIONAL = {
         *("client/sharing/arrow_", "client/sharing/pandas_"),
     ),
     "torch": ("client/sharing/tensors.py",),
+    "zarr": ("client/formats/zarr_stores.py",),
     "gpu": ("dataplane/gpu",),
 }
 """The files that may import each extra, by the beginning of their paths."""

@@ -1,5 +1,6 @@
 """`Array.attrs`, and the attributes that `data=` keeps."""
 
+import json
 import math
 import pickle
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ import zarr
 
 from harness.waiting import wait_until
 from tests.process.conftest import Pool
+from weft.api.server.redaction import redact_json
 from weft.errors import BadArgument, RegionNotFound, RegionSealed
 
 pytestmark = pytest.mark.process
@@ -119,3 +121,9 @@ def test_attributes_are_stored_before_the_name_appears(pool: Pool, monkeypatch: 
     monkeypatch.setattr(pool.cluster.coordinator, "publish", look_and_publish)
     pool.cluster.array("x", data=zarr.create_array({}, shape=3, dtype="i4", attributes={"a": 1}))
     assert seen == [{"a": 1}]
+
+
+def test_redaction_for_a_read_only_token_keeps_values_valid() -> None:
+    text = '{"a":["https://u:p@h/f?sig=1",NaN],"b":"http://h","c":"me@h"}'
+    redacted = json.loads(redact_json(json.dumps({"values": {"k": text}}).encode()))
+    assert redacted["values"]["k"] == '{"a":["https://h/f",NaN],"b":"http://h","c":"me@h"}'

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from weft.model.array_attributes import decode_attribute
 from weft.model.url_redaction import redact
 
 _SUSPECT: Final = re.compile(rb'://(?:(?!://)[^"\\@?]|\\.){0,4096}+[@?]')
@@ -27,4 +28,13 @@ async def redact_parts(parts: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
 
 
 def _redact_string(found: re.Match[bytes]) -> bytes:
-    return msgspec.json.encode(redact(msgspec.json.decode(found[0]))) if b"://" in found[0] else found[0]
+    return msgspec.json.encode(_redact_text(msgspec.json.decode(found[0]))) if b"://" in found[0] else found[0]
+
+
+def _redact_text(text: str) -> str:
+    """The value of an array's attribute is itself JSON, which has to stay valid."""
+    try:
+        decode_attribute(text)
+        return redact_json(text.encode()).decode()
+    except ValueError:
+        return redact(text)

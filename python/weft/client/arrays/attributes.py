@@ -15,7 +15,7 @@ class Attributes(MutableMapping[str, Any]):
     """The attributes of an array: JSON values under string keys, 64 KiB in all. Returned by `Array.attrs`.
 
     Each access asks the coordinator and returns a copy, so `x.attrs["list"].append(1)` changes nothing.
-    A change raises TypeError for a value that JSON cannot hold, BadArgument beyond the limits, and RegionSealed.
+    Every change can raise the errors of `update`.
 
     >>> x = cluster.array("heights", data=[1, 2, 3])
     >>> x.attrs.update(unit="m", scale=np.float32(0.5))
@@ -29,6 +29,9 @@ class Attributes(MutableMapping[str, Any]):
     def asdict(self) -> dict[str, Any]:
         """All attributes at one moment, with one request.
 
+        Raises:
+            RegionNotFound: The array was deleted or replaced.
+
         >>> cluster.array("heights", data=[1, 2, 3]).attrs.asdict()
         {}
         """
@@ -40,6 +43,12 @@ class Attributes(MutableMapping[str, Any]):
         Args:
             values: The new ones.
 
+        Raises:
+            TypeError: JSON cannot hold a value, or a key is not a string.
+            BadArgument: The attributes would exceed their limits.
+            RegionSealed: The array is sealed.
+            RegionNotFound: The array was deleted or replaced.
+
         >>> cluster.array("heights", data=[1, 2, 3]).attrs.put({"unit": "m"})
         """
         change_attributes(self._session, self._key, encode_attributes(values), clears=True)
@@ -50,6 +59,12 @@ class Attributes(MutableMapping[str, Any]):
         Args:
             other: A mapping, or pairs of keys and values.
             named: Further attributes.
+
+        Raises:
+            TypeError: JSON cannot hold a value, or a key is not a string.
+            BadArgument: The attributes would exceed their limits.
+            RegionSealed: The array is sealed.
+            RegionNotFound: The array was deleted or replaced.
 
         >>> cluster.array("heights", data=[1, 2, 3]).attrs.update({"unit": "m"}, scale=2)
         """
