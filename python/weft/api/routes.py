@@ -8,6 +8,7 @@ from typing import Final
 
 from weft.api.array_rows import ARRAY_ROWS
 from weft.api.arrays import ARRAYS
+from weft.api.attributes import ATTRIBUTES
 from weft.api.caches import CACHES
 from weft.api.chain import CHAIN
 from weft.api.cluster import CLUSTER
@@ -43,6 +44,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *REGIONS,
     *ARRAYS,
     *ARRAY_ROWS,
+    *ATTRIBUTES,
     *ENGINE_NODES,
     *PLACEMENT,
     *OBJECTS,

@@ -8,6 +8,7 @@ import msgspec
 
 from weft.model.access import Rotation
 from weft.model.array import ArrayDescription
+from weft.model.array_attributes import AttributeTexts
 from weft.model.attachment import Closing, Mode
 from weft.model.cache import CacheName
 from weft.model.constants import LedgerPolicy
@@ -288,6 +289,16 @@ class PublishRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     keeps_existing: bool = False
 
 
+class ChangeAttributes(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Remove attributes of an array, or all if it `clears`, and then set `values`. The name must still have this id."""
+
+    name: RegionName
+    region_id: RegionId
+    values: AttributeTexts = ()
+    removed: tuple[str, ...] = ()
+    clears: bool = False
+
+
 class DeleteRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Delete a region. `force` closes its attachments first."""
 
@@ -520,6 +531,7 @@ Command = (
     | AddReplicas
     | AdjustReplicas
     | PublishRegion
+    | ChangeAttributes
     | DeleteRegion
     | FinishRegion
     | OpenAttachment
