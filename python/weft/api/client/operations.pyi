@@ -4,6 +4,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
+import weft.api.array_rows
 import weft.api.arrays
 import weft.api.attributes
 import weft.api.caches
@@ -109,6 +110,14 @@ class Operations:
         """A grant for an array's elements. Lenders reject it once the array is sealed or its layout changes. (POST /regions/{name}/grants)"""
     def publish_region(self, name: str | int, *, alias: str, keeps_existing: bool = ..., seals: bool = ..., timeout: float | None = ...) -> weft.api.regions.RegionInfo:
         """Atomically assign an alias to a sealed region. The previous region is deleted after its last reader detaches. (POST /regions/{name}/publish)"""
+    def resize_array(self, name: str | int, *, region_id: str, row_bytes: int, rows: int, appends: bool = ..., timeout: float | None = ...) -> weft.api.array_rows.Resized:
+        """Set an array's length, or atomically take rows at its end. The caller then tells the lenders. (POST /regions/{name}/rows)"""
+    def report_cleared_rows(self, name: str | int, *, region_id: str, cut_count: int, timeout: float | None = ...) -> weft.api.nodes.Done:
+        """Report that an array's removed rows were zeroed, so that it may grow again. (POST /regions/{name}/cleared)"""
+    def repair_array(self, name: str | int, *, region_id: str, row_bytes: int, timeout: float | None = ...) -> weft.api.nodes.Done:
+        """Replace an array's lost extents. Their rows stay lost until they are rewritten. (POST /regions/{name}/repair)"""
+    def report_rewritten_rows(self, name: str | int, *, region_id: str, cut_count: int, rows: Sequence[Sequence[int]], timeout: float | None = ...) -> weft.api.nodes.Done:
+        """Report that lost rows of a repaired array were rewritten. (POST /regions/{name}/rewritten)"""
     def show_attributes(self, name: str | int, *, region_id: str, created_at: str, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesInfo:
         """The attributes of an array. (GET /regions/{name}/attributes)"""
     def change_attributes(self, name: str | int, *, region_id: str, created_at: str, values: Mapping[str, str] = ..., removed: Sequence[str] = ..., clears: bool = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesStored:
@@ -309,6 +318,10 @@ class AsyncOperations:
     async def close_attachment(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., timeout: float | None = ...) -> weft.api.regions.AttachmentDetached: ...
     async def grant_array(self, name: str | int, *, holder: str, failed: Sequence[str] = ..., generation: int = ..., repair: bool = ..., forwards: bool = ..., timeout: float | None = ...) -> weft.api.arrays.ArrayGrant: ...
     async def publish_region(self, name: str | int, *, alias: str, keeps_existing: bool = ..., seals: bool = ..., timeout: float | None = ...) -> weft.api.regions.RegionInfo: ...
+    async def resize_array(self, name: str | int, *, region_id: str, row_bytes: int, rows: int, appends: bool = ..., timeout: float | None = ...) -> weft.api.array_rows.Resized: ...
+    async def report_cleared_rows(self, name: str | int, *, region_id: str, cut_count: int, timeout: float | None = ...) -> weft.api.nodes.Done: ...
+    async def repair_array(self, name: str | int, *, region_id: str, row_bytes: int, timeout: float | None = ...) -> weft.api.nodes.Done: ...
+    async def report_rewritten_rows(self, name: str | int, *, region_id: str, cut_count: int, rows: Sequence[Sequence[int]], timeout: float | None = ...) -> weft.api.nodes.Done: ...
     async def show_attributes(self, name: str | int, *, region_id: str, created_at: str, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesInfo: ...
     async def change_attributes(self, name: str | int, *, region_id: str, created_at: str, values: Mapping[str, str] = ..., removed: Sequence[str] = ..., clears: bool = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesStored: ...
     async def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., timeout: float | None = ...) -> weft.api.engine_nodes.RegistrationReply: ...
