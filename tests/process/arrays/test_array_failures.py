@@ -193,8 +193,9 @@ def test_plan_that_a_restarting_lender_fails_is_made_again(pool: Pool) -> None:
 
 def test_errors_name_the_limits(pool: Pool) -> None:
     pool.cluster.region("rest", size=126 * MIB)
-    pool.cluster.array("fits", 16)
-    with pytest.raises(errors.ArrayTooLarge, match=r"takes at least 2\.0 MiB, so combine small ones"):
+    for number in range(8):
+        pool.cluster.array(f"fits{number}", 252 << 10, "u1")
+    with pytest.raises(errors.ArrayTooLarge, match=r"needs 4\.1 KiB, but only 0 bytes are free"):
         pool.cluster.array("x", 16)
     with pytest.raises(ValueError, match="at most 64 axes"):
         pool.cluster.array("x", (1,) * 65)

@@ -221,9 +221,9 @@ def test_dense_selections_take_few_requests_and_sparse_ones_few_bytes(
     remote[...] = local
     link, read, reads, rng = remote._link, remote._link.read, [], np.random.default_rng(3)
 
-    def counted(ranges: Any, start: int, into: memoryview) -> None:
+    def counted(ranges: Any, start: int, into: memoryview, check: Any) -> None:
         reads.append((len(into) // ranges[2], len(into)))
-        read(ranges, start, into)
+        read(ranges, start, into, check)
 
     def cost(index: Any, bytes_per_s: float) -> list[int]:
         """The named runs, and the bytes."""

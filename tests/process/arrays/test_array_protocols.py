@@ -28,6 +28,7 @@ CONTENTS = [
 ]
 OPERANDS = [2, 0.5, None, "a", [1, 2], np.int64(2), np.array([[1, 0], [2, 2]])]
 OF_THE_HANDLE = {
+    "resize",  # It follows zarr; see test_growth.py.
     *("__class__", "__class_getitem__", "__dir__", "__doc__", "__getattribute__", "__init__", "__init_subclass__"),
     *("__new__", "__subclasshook__", "__delattr__", "__sizeof__", "__module__", "__repr__", "__str__"),
     # The last test has these.

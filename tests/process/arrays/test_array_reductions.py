@@ -57,7 +57,7 @@ def outcome(call: Callable[[], Any]) -> Any:
     with warnings.catch_warnings(action="ignore"):
         try:
             return call()
-        except (TypeError, ValueError, IndexError) as error:
+        except (OverflowError, TypeError, ValueError, IndexError) as error:
             return error
 
 

@@ -46,7 +46,7 @@ from weft.model.events import (
 from weft.model.ids import Generation, NodeId, RegionName
 from weft.model.node import Node, NodeStatus
 from weft.model.region import Layout, Region, RegionState, Replica
-from weft.model.stripes import REGION_LENDERS_MAX, SMALL_BYTES_MAX, STRIPE_BYTES, stripes_for
+from weft.model.stripes import REGION_LENDERS_MAX, SMALL_BYTES_MAX, STRIPE_BYTES, in_pages, stripes_for
 
 REGION_NAMES_MAX: Final = 65_536
 """Regions in a cluster: as many as the coordinator can list well."""
@@ -124,7 +124,7 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
     if len(view.regions) >= REGION_NAMES_MAX:
         raise CapacityExceeded(f"the cluster can have at most {REGION_NAMES_MAX} regions; delete some", free_bytes=0)
     layout, replicas = place_stripes(view, command, context)
-    if command.array is not None and command.size_bytes <= SMALL_BYTES_MAX:
+    if _is_small(command):
         layout = as_small(layout, command.size_bytes)
     return (
         RegionPlanned(
@@ -172,8 +172,10 @@ def _choose_lenders(view: View, command: PlanRegion, replicas: int, unusable: fr
         return _BESIDE if is_beside else _AVOIDED if node.node_id in command.avoided else _PREFERRED
 
     def choose(*ranks: int) -> list[Capacity]:
-        able = (node for node in by_free_memory(view) if can_lend(node, unusable) and rank(node) in ranks)
-        return [_space(node) for node in islice(_one_per_machine(view, able) if is_default_pair else able, lenders_max)]
+        able = (node for node in _with_space(view, command) if can_lend(node, unusable) and rank(node) in ranks)
+        spaces = map(_space, islice(_one_per_machine(view, able) if is_default_pair else able, lenders_max))
+        # A lender's stripes are divided among the replicas, and a small extent needs less than one.
+        return [one._replace(stripes=max(one.stripes, replicas)) if _is_small(command) else one for one in spaces]
 
     def missing(free_space: list[Capacity]) -> int:
         return stripes_for(command.size_bytes) - space_for(free_space, replicas)
@@ -192,6 +194,20 @@ def _choose_lenders(view: View, command: PlanRegion, replicas: int, unusable: fr
             return chosen
     chosen = choose(_PREFERRED, _AVOIDED)
     return chosen if missing(chosen) <= 0 else choose(_PREFERRED, _AVOIDED, _BESIDE)
+
+
+def _is_small(command: PlanRegion) -> bool:
+    return command.array is not None and command.size_bytes <= SMALL_BYTES_MAX
+
+
+def _with_space(view: View, command: PlanRegion) -> Iterator[Node]:
+    """The nodes that have space for an extent of a plan, those with the most first."""
+    yield from by_free_memory(view)
+    if _is_small(command):
+        fitting = (
+            node for node in view.nodes.values() if in_pages(command.size_bytes) <= node.free_bytes < STRIPE_BYTES
+        )
+        yield from sorted(fitting, key=lambda node: node.node_id)
 
 
 def _one_per_machine(view: View, nodes: Iterable[Node]) -> Iterator[Node]:
