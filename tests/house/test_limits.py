@@ -44,6 +44,8 @@ LIMITS = {
     "Header of a `.npy`": "weft.client.formats.npy:HEADER_BYTES_MAX",
     "Header of a safetensors": "weft.client.formats.safetensors:HEADER_BYTES_MAX",
     "Axes": "weft.client.formats.location:AXES_MAX",
+    "Extents of an array": "weft.ledger.core.array_memory:_EXTENTS_MAX",
+    "Ranges of [lost rows]": "weft.model.array_rows:LOST_RANGES_MAX",
     "[Attributes]": "weft.model.array_attributes:ATTRIBUTES_BYTES_MAX",
     "Nesting of an attribute": "weft.model.array_attributes:ATTRIBUTE_NESTING_MAX",
     "Integer in an attribute": "weft.model.array_attributes:_DIGITS_MAX",

@@ -13,7 +13,6 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::PAGE_BYTES;
 
 use super::mappings::{Flags, Mappings};
-use crate::interpose::program_heap;
 use crate::runtime::barrier::{Barrier, Guard};
 use crate::runtime::threads::{self, Stack, Thread};
 use crate::runtime::{obstacles, own_mappings};
@@ -218,7 +217,9 @@ impl Process {
     pub fn start_paging(&mut self) {
         if matches!(self.phase, Phase::Native { .. }) {
             call_pins::watch(self.mappings.all().map(|(range, _)| range));
-            let is_heap = |(range, _): &(Range<u64>, Flags)| program_heap::has(range.start as *const u8);
+            let is_heap = |(range, _): &(Range<u64>, Flags)| {
+                own_mappings::Zone::Heap.addresses().contains(&(range.start as usize))
+            };
             let heap = self.mappings.all().filter(is_heap).map(|it| (it, Content::OldestBelow));
             let others = self.mappings.all().rev().filter(|it| !is_heap(it)).map(|it| (it, Content::OldestAbove));
             let mut oldest_first = heap.chain(others).peekable();
