@@ -267,9 +267,20 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_unreachable(self) -> bool:
         """Whether a part is only on lenders that do not answer."""
-        extents = (extent for band in self.layout.bands for extent in band.extents)
+        spare = () if self.has_lost_bytes else self.lost_extents
+        extents = (extent for band in self.layout.bands for extent in band.extents if extent.index not in spare)
         return bool(self.silent) and any(
             all(one.node_id in self.silent for one in extent.replicas) for extent in extents
+        )
+
+    @property
+    def has_lost_bytes(self) -> bool:
+        """Whether a lost extent had content. The others were spare memory of an array."""
+        return any(
+            (band.first_stripe + lane) * self.layout.stripe_bytes < self.size_bytes
+            for band in (self.layout.bands if self.lost_extents else ())
+            for lane, extent in enumerate(band.extents)
+            if extent.index in self.lost_extents
         )
 
 

@@ -224,7 +224,8 @@ class Region(FixedAttributes):
                 fault_timeout_ms=mapping.fault_timeout_ms,
                 outage_timeout_s=session.outage_timeout_s,
                 near=only in (None, "ipc"),
-                greet=not salvage,
+                # A greeting would fail at a lost extent, even at one that was only spare memory.
+                greet=not salvage and not opened.region.lost_extents,
                 local_bytes=mapping.local_bytes,
                 touch_order=mapping.touch_order,
                 inline_faults=mapping.inline_faults,
@@ -238,7 +239,7 @@ class Region(FixedAttributes):
                 attachment_id=opened.attachment_id,
                 generation=opened.generation,
                 peers=lenders,
-                is_torn=opened.region.interrupted_flush and not opened.region.lost_extents,
+                is_torn=opened.region.interrupted_flush and not opened.region.has_lost_bytes,
             )
         except BaseException as error:
             release_quietly(lease)
@@ -388,7 +389,7 @@ def refuse_damaged(info: RegionInfo) -> None:
     remedy = "Attach it with salvage=True to save what is left, then delete it and fill it again"
     message = f"region {info.name!r} is damaged: {info.error or 'a lender is gone'}"
     raise RegionNotReady(
-        f"{message}. {remedy if info.lost_extents else SALVAGE_TORN}", region=info.name, state=info.state
+        f"{message}. {remedy if info.has_lost_bytes else SALVAGE_TORN}", region=info.name, state=info.state
     )
 
 

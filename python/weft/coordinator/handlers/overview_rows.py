@@ -31,7 +31,7 @@ from weft.model.events import (
 from weft.model.ids import NodeId, RegionId
 from weft.model.node import Node, NodeStats, NodeStatus
 from weft.model.object import ObjectHash, is_content_hash
-from weft.model.region import Region, RegionState
+from weft.model.region import Extent, Region, RegionState
 from weft.runtime.interfaces import Clock
 
 OVERVIEW_ROWS_MAX: Final = 1_000
@@ -242,15 +242,21 @@ def is_unreachable(region: Region, unusable: frozenset[NodeId]) -> bool:
     """Whether a part of a region is stored only on these nodes."""
     return any(
         extent.replicas and all(replica.node_id in unusable for replica in extent.replicas)
-        for extent in region.layout.extents()
+        for extent in _needed_extents(region)
     )
 
 
 def _is_degraded(region: Region, unusable: frozenset[NodeId]) -> bool:
     return region.replicas_wanted > 1 and any(
         sum(replica.node_id not in unusable for replica in extent.replicas) < region.replicas_wanted
-        for extent in region.layout.extents()
+        for extent in _needed_extents(region)
     )
+
+
+def _needed_extents(region: Region) -> list[Extent]:
+    """What a ready array has lost was spare memory, which it replaces only when it grows."""
+    spare = region.lost_extents if region.state is RegionState.READY else ()
+    return [extent for extent in region.layout.extents() if extent.index not in spare]
 
 
 def _describe_region(state: State, region: Region) -> RegionOverview:
