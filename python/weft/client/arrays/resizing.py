@@ -14,6 +14,7 @@ import numpy as np
 
 from weft.api.array_rows import ClearedBody, RepairBody, ResizeBody, Resized
 from weft.api.client.flow import Flow
+from weft.api.regions import RegionInfo
 from weft.client.arrays.assigned_value import broadcast_value
 from weft.client.arrays.copying import write_selection
 from weft.client.arrays.elements import ATTEMPTS_MAX, Elements
@@ -21,10 +22,12 @@ from weft.client.arrays.indexing import select
 from weft.client.arrays.pinned_link import Reshaped
 from weft.client.arrays.rows import Rows
 from weft.client.formats.element_types import numpy_value
+from weft.client.regions.deletion import fence_bands
 from weft.client.regions.temporary_regions import with_space
 from weft.model.array_rows import rows_in, without
 from weft.model.errors import ArrayTooLarge, CapacityExceeded, RegionNotReady
 from weft.model.region import reserve_ms_max
+from weft.model.stripes import stripes_for
 
 _PLANS_MAX: Final = 3
 """A lender that fails while it reserves memory fails the plan, although others may have space."""
@@ -61,7 +64,11 @@ class Resizer:
 
     def resize(self, length: int) -> None:
         """See `Array.resize`."""
-        self._publish(self._resize(length, appends=False), lambda _rows, _end: None)
+        before = self._link.refresh().region
+        resized = self._resize(length, appends=False)
+        self._publish(resized, lambda _rows, _end: None)
+        if resized.first_row == resized.rows:
+            self._fence_released(before, length)
         self._clear()
 
     def repair(self) -> None:
@@ -116,6 +123,13 @@ class Resizer:
                     link.announce_length(end, rows.link.check)
                 return
         raise self._elements.kept_changing()
+
+    def _fence_released(self, before: RegionInfo, length: int) -> None:
+        """The bands beyond a shrink are in no later grant, so `ArrayLink.fence` does not reach their lenders."""
+        stripes = stripes_for(self._elements.header_bytes + length * self._elements.row_bytes)
+        if released := [band for band in before.layout.bands if band.first_stripe >= stripes]:
+            granted = self._link.granted or self._link.refresh()
+            fence_bands(self._link.session, before, released, bytes.fromhex(granted.cluster_id), granted.grant)
 
     def _clear(self) -> None:
         """Zero the removed rows that still have memory, unless another process has done so."""

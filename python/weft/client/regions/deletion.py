@@ -1,12 +1,13 @@
-"""Shuts out the users of a deleted region, also at lenders that have lost the coordinator and do not know of it."""
+"""Shuts out the users of released memory, also at lenders that have lost the coordinator and do not know of it."""
 
 import secrets
 import threading
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from weft.api.regions import RegionInfo, ReplicaInfo
+from weft.api.regions import BandInfo, RegionInfo, ReplicaInfo
 from weft.client.connection.local_nodes import prefer_loopback
 from weft.client.connection.session import Session
 from weft.dataplane import ArrayAccess, ArrayChannel
@@ -33,7 +34,7 @@ def fence_deleted(session: Session, info: RegionInfo) -> None:
         secret = session.secret
     except Misconfigured:
         return  # With only a token, this program cannot connect to lenders.
-    cluster_id, records = session.ask(session.coordinator.cluster_id()), prefer_loopback(session.endpoint_records())
+    cluster_id = session.ask(session.coordinator.cluster_id())
     grant = Grant(
         cluster_id=ClusterId(cluster_id),
         region_id=RegionId(info.region_id),
@@ -43,6 +44,12 @@ def fence_deleted(session: Session, info: RegionInfo) -> None:
         holder=session.holder,
         expires_at_ms=int(time.time() * 1000) + _GRANT_MS,
     )
+    fence_bands(session, info, info.layout.bands, cluster_id, mint(grant, grant_key(secret)))
+
+
+def fence_bands(session: Session, info: RegionInfo, bands: Iterable[BandInfo], cluster_id: bytes, grant: bytes) -> None:
+    """Show a grant to those lenders of a region's released bands that still hold them and can be reached."""
+    secret, records = session.secret, prefer_loopback(session.endpoint_records())
 
     def fence(replica: ReplicaInfo, index: int) -> None:
         record = records[replica.node_id]
@@ -54,7 +61,7 @@ def fence_deleted(session: Session, info: RegionInfo) -> None:
                 copies=[],
                 peers=[(replica.node_id, record.host, record.port, None)],
                 near=False,
-                grant=mint(grant, grant_key(secret)),
+                grant=grant,
                 is_sealed=False,
                 cluster_id=cluster_id,
                 secret=secret,
@@ -63,7 +70,7 @@ def fence_deleted(session: Session, info: RegionInfo) -> None:
             )
             ArrayChannel().confirm(access, [0])
 
-    extents = (extent for band in info.layout.bands for extent in band.extents if extent.index not in info.lost_extents)
+    extents = (extent for band in bands for extent in band.extents if extent.index not in info.lost_extents)
     held = {replica: extent.index for extent in extents for replica in extent.replicas if replica.node_id in records}
     threads = [threading.Thread(target=fence, args=one, name="weft fence", daemon=True) for one in held.items()]
     for thread in threads:
