@@ -8,6 +8,8 @@ from types import UnionType
 import msgspec
 
 from weft.model import commands
+from weft.model.array import ArrayDescription
+from weft.model.array_rows import NO_HISTORY
 from weft.model.ids import AttachmentId, Incarnation, NodeId, RegionId, RegionName
 from weft.model.object import GONE_REASONS, ObjectHash
 from weft.model.range import RangeId
@@ -20,6 +22,7 @@ _OFTEN = (
     commands.PlanRegion,
     commands.ConfirmRegion,
     commands.OpenAttachment,
+    commands.ResizeArray,
 )
 _RARELY = (commands.DestroyCluster, commands.RemoveNode, commands.BanMachine, commands.DrainNode, commands.GiveUpNode)
 _WEIGHTS = [
@@ -44,7 +47,16 @@ class CommandFuzzer:
         self._state = state
         self._region = self._pick([region for _, region in sorted(state.regions.items())], None)
         self._node = self._pick([node for _, node in sorted(state.nodes.items())], None)
-        return self._value(self.rng.choices(KINDS, _WEIGHTS)[0], "")
+        command = self._value(self.rng.choices(KINDS, _WEIGHTS)[0], "")
+        return self._with_rows(command) if isinstance(command, commands.PlanRegion) else command
+
+    def _with_rows(self, plan):
+        """Most arrays get a size that fits their shape, or no command could resize them."""
+        if plan.array is None or self.rng.random() < 0.3:
+            return plan
+        array = ArrayDescription(label="uint8", shape=(1 + self.rng.randrange(3), 1), descr="'|u1'")
+        row_bytes = self.rng.choice((0, 1_000, STRIPE_BYTES))
+        return msgspec.structs.replace(plan, array=array, size_bytes=len(array.header()) + array.rows * row_bytes)
 
     def _pick(self, known, otherwise):
         return self.rng.choice(known) if known and self.rng.random() < 0.85 else otherwise
@@ -86,12 +98,22 @@ class CommandFuzzer:
             return known[hint]()
         if plain is int:
             sizes = {"size_bytes": STRIPE_BYTES * (1 + number), "lend_bytes": STRIPE_BYTES * 50 * number}
+            if region and region.array and region.array.rows and number:
+                sizes |= _array_numbers(region)
             return sizes.get(name, rng.randrange(3) + (name not in ("index", "indices", "above")))
         if plain is str:
             return {"key": f"{number:064x}", "gone": rng.choice(GONE_REASONS)}.get(name, f"t{number % 4}")
         if plain is bytes:
             return bytes([number]) * (16 if name in ("gid", "log_id") else 32)
         return {bool: rng.random() < 0.3, float: rng.random(), msgspec.UnsetType: msgspec.UNSET}.get(plain)
+
+
+def _array_numbers(region):
+    return {
+        "row_bytes": (region.size_bytes - len(region.array.header())) // region.array.rows,
+        "cut_count": (region.rows or NO_HISTORY).cut_count,
+        "layout_generation": region.layout.generation,
+    }
 
 
 _FIELDS = {}

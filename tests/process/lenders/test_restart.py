@@ -1,6 +1,7 @@
 """A lender keeps its memory when a new process replaces it."""
 
 import os
+import pickle
 import re
 import signal
 import tempfile
@@ -69,6 +70,39 @@ def test_restart_keeps_arrays_and_objects_under_a_writer(own_pool, numbers):
     assert (array[:] == numbers).all()
     assert cluster.get(stored) == b"an object"
     assert cluster.array("larger", shape=200 * MIB, dtype="u1")[-1] == 0
+
+
+def test_restart_keeps_small_and_grown_arrays_under_an_appender(own_pool, numbers):
+    node, cluster = ready(start(own_pool)), own_pool.cluster
+    small = [cluster.array(f"small{number}", data=numbers[number : number + 600]) for number in range(4)]
+    grown, log = cluster.array("grown", data=numbers[:5]), cluster.array("log", shape=0, dtype="i8")
+    small.pop().delete()
+    small[0].append(numbers[600:700])
+    reader = pickle.loads(pickle.dumps(small[0]))
+    assert len(reader) == 700
+    small[0].append(numbers[700:800])
+    grown.append(numbers[5:])
+    restarted = threading.Event()
+
+    def append():
+        length = 0
+        while not restarted.wait(0.005) and length + 1_000 < MIB:
+            assert log.append(numbers[length : length + 1_000]) == length
+            length += 1_000
+        return length
+
+    with ThreadPoolExecutor() as threads:
+        appending = threads.submit(append)
+        try:
+            replace(own_pool, replace(own_pool, node))
+        finally:
+            restarted.set()
+    numpy.testing.assert_array_equal(reader[:], numbers[:800])
+    numpy.testing.assert_array_equal(log[:], numbers[: appending.result()])
+    assert not cluster.array("new", shape=600, dtype="i8")[:].any()
+    small[1].append(numbers[601:])
+    for array, expected in ((small[1], numbers[1:]), (small[2], numbers[2:602]), (grown, numbers)):
+        numpy.testing.assert_array_equal(array[:], expected)
 
 
 @pytest.mark.parametrize("to_disk", ["auto", "on", "off"])
