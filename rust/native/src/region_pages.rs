@@ -44,14 +44,16 @@ pub struct RegionPages {
 #[pymethods]
 impl RegionPages {
     /// Connects to the lenders. If `near`, those on this host are read through shared memory.
+    /// Without `greet`, each is connected when it is first needed, so that a lost one that holds no data is no error.
     #[new]
-    #[pyo3(signature = (*, layout, peers, near, grant, cluster_id, secret, name, incarnation))]
+    #[pyo3(signature = (*, layout, peers, near, greet, grant, cluster_id, secret, name, incarnation))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn new(
         py: Python<'_>,
         layout: PyLayout,
         peers: Vec<PyPeer>,
         near: bool,
+        greet: bool,
         grant: &[u8],
         cluster_id: &[u8],
         secret: &[u8],
@@ -74,7 +76,9 @@ impl RegionPages {
             bytes,
         };
         peers.into_iter().try_for_each(|(node, _, _, record)| pages.set_upgrade(&node, record))?;
-        py.detach(|| pages.source.connect_all(clock::now() + GREET_DEADLINE)).map_err(errors::home)?;
+        if greet {
+            py.detach(|| pages.source.connect_all(clock::now() + GREET_DEADLINE)).map_err(errors::home)?;
+        }
         Ok(pages)
     }
 

@@ -20,7 +20,7 @@ from weft.cli.demo.cluster import start_node
 pytestmark = pytest.mark.process
 
 
-def test_array_that_has_lost_only_spare_memory_is_mapped(pool):
+def test_array_that_has_lost_only_spare_memory_is_mapped_and_saved(pool, tmp_path):
     x = pool.cluster.array("x", data=numbered(0, 3000), replicas=1)
     x.resize((1000, 128))
     lose(pool, x.region.layout.bands[0].extents[1].replicas[0].node_id)
@@ -28,6 +28,9 @@ def test_array_that_has_lost_only_spare_memory_is_mapped(pool):
     with x.region.attach("exclusive") as attachment:
         attachment.write(4096, bytes(8))
     np.testing.assert_array_equal(x.seal().map(), numbered(0, 1000))
+    saved = pool.command("region", "save", "x", str(tmp_path / "x.npy"))
+    assert saved.exit_code == 0, saved.output
+    np.testing.assert_array_equal(np.load(tmp_path / "x.npy"), numbered(0, 1000))
 
 
 def shared_bytes(pool):

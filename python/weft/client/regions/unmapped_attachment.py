@@ -129,6 +129,7 @@ def _connect(session: Session, opened: AttachmentOpenedBody, lenders: Sequence[L
             layout=(bands_of(region.layout), replicas_of(region.layout), copies_of(region.layout)),
             peers=list(map(_peer, lenders)),
             near=near,
+            greet=not region.lost_extents,
             grant=opened.grant,
             cluster_id=cluster_id,
             secret=session.secret,
