@@ -58,7 +58,8 @@ def test_old_secret_is_refused_by_every_listener(site, encryption):
         weft.Endpoint(secret=site.old) as endpoint,
         httpx.stream("GET", f"{site.url}/events", headers={"authorization": f"Bearer {token}"}) as stream,
     ):
-        array, cache = outsider.array("x", data=[1, 2]), outsider.cache("c")
+        # A small array would not be shared with other processes.
+        array, cache = outsider.array("x", data=[1, 2] * 50_000), outsider.cache("c")
         cache.write("key", b"value")
         grant = operator.grant_array("x", holder="outsider").grant
         incarnation = int(outsider.describe().members[0].incarnation, 16)
@@ -90,7 +91,7 @@ def test_old_secret_is_refused_by_every_listener(site, encryption):
         assert not is_shared(node, grant, incarnation)
         assert is_shared(node, operator.grant_array("x", holder="member").grant, incarnation)
     with weft.connect(site.url, secret=site.secret()) as member:
-        assert (list(member.array("x")), member.cache("c").read("key")) == ([1, 2], b"value")
+        assert (member.array("x")[:].tolist(), member.cache("c").read("key")) == ([1, 2] * 50_000, b"value")
 
 
 def test_programs_follow_two_rotations_however_they_got_the_secret(site):
