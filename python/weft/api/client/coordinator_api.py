@@ -254,7 +254,7 @@ class CoordinatorApi:
         return self._ask("add_replicas", RegionInfo, None, name, body=ReplicasBody(replicas=replicas))
 
     def resize_array(self, name: str, body: ResizeBody) -> Flow[Resized]:
-        """Set an array's length, or take rows at its end. A repeated attempt takes them only once."""
+        """Set an array's length, or take rows at its end. A repeat takes none while the answer is remembered."""
         return self._ask("resize_array", Resized, None, name, body=body, wait_ms=MEMORY_WAIT_MS)
 
     def report_cleared_rows(self, name: str, body: ClearedBody) -> Flow[Done]:

@@ -6,7 +6,8 @@ the log, so the answers are known again after a restart: if a request was commit
 answers its repeat.
 
 Known weakness: a caller that repeats its request after the answer was forgotten is refused like any new caller (for
-example because the node it registered exists already).
+example because the node it registered exists already). An append is not refused: it takes its rows again, and the
+first ones stay zero.
 """
 
 from collections import OrderedDict

@@ -12,7 +12,7 @@ from weft.model.batch import Batch
 from weft.model.events import Event
 
 REPEAT_WINDOW_COUNT: Final = 8_192
-"""Answers remembered for repeated requests: several minutes' worth, while callers retry within seconds."""
+"""Answers remembered for repeated requests: minutes' worth, but only seconds' while many workers append."""
 
 MARK: Final = "~"
 """Separates the id of a named request from the digest of its command. Other causes do not contain it."""
