@@ -6,15 +6,16 @@
 //! | slot 0 | slot 1 | … | for each slot, a bitmap of the pages that were ever written |
 //! ```
 //!
-//! Slots neither spill nor are mapped by other processes, which would see their neighbours.
+//! Slots do not spill. A process that is given one can also read its neighbours.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, ftruncate, memfd_create};
+use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags, fallocate, fcntl_add_seals, ftruncate, memfd_create};
 use rustix::mm::{Advice, madvise};
 
 use crate::lock::MutexExt;
@@ -71,8 +72,9 @@ impl Slabs {
         let slot = match self.take_free() {
             Some(slot) => slot,
             None => {
-                let memfd = memfd_create("weft-extents", MemfdFlags::CLOEXEC)?;
+                let memfd = memfd_create("weft-extents", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
                 ftruncate(&memfd, SLAB_BYTES as u64)?;
+                fcntl_add_seals(&memfd, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
                 self.add(memfd)?.take(0).expect("a new slab is empty")
             }
         };
@@ -160,6 +162,13 @@ impl Slot {
             let before = self.used_bytes.fetch_max(end, Ordering::Relaxed);
             self.slab.used_bytes.fetch_add(end.saturating_sub(before), Ordering::Relaxed);
         }
+    }
+
+    /// A descriptor that can read the whole slab, and this slot's offset in it. A reader must touch only the
+    /// [used bytes](Self::used_bytes), and stop before the slot is dropped.
+    pub fn share(&self) -> Option<(OwnedFd, u64)> {
+        let reading = File::open(format!("/proc/self/fd/{}", self.slab.memfd().as_raw_fd())).ok()?;
+        Some((reading.into(), (self.number * SLOT_BYTES) as u64))
     }
 
     /// Freezes its slab, and describes it. Nothing may store bytes in it any more.

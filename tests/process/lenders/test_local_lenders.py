@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+import weft
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of, first_offset_at, stopped
 from weft.client.regions.attachment import Attachment
 from weft.dataplane.endpoint import Advert, Peer
-from weft.model.errors import PageUnavailable, TimedOut, WeftError
+from weft.model.errors import PageUnavailable, RegionNotFound, TimedOut, WeftError
 
 pytestmark = pytest.mark.process
 
@@ -50,6 +51,43 @@ def test_local_pages_are_read_from_shared_memory(pool: Pool) -> None:
             counters = own.stats().counters
             assert counters["near_read_bytes"] == len(content) + 4096 * counters["pages_present"]
     assert not mapped_extents()
+
+
+def test_small_array_is_mapped_until_it_is_deleted(pool: Pool) -> None:
+    kept = pool.cluster.array("kept", data=[5], replicas=2)
+    with weft.connect(pool.url, secret=pool.secret) as other:
+        x = pool.cluster.array("x", data=[1, 2], replicas=2).seal()
+        reader = other.array("x")
+        # The first read only borrows a connection.
+        assert [reader[0], reader[1]] == [1, 2]
+        with stopped(pool, "a"), stopped(pool, "b"):
+            assert reader[1] == 2
+        x.delete()
+        pool.cluster.array("next", data=[7, 7], replicas=2)
+        with pytest.raises(RegionNotFound):
+            reader[1]
+    assert kept[0] == 5
+
+
+OTHER_USER = """
+import os, pathlib, sys, weft
+cluster = weft.connect(sys.argv[1], secret=sys.argv[2])
+cluster.array("first")[0]
+os.setuid(int(sys.argv[3]))
+slabs = lambda: pathlib.Path("/proc/self/maps").read_text().count("weft-extents")
+with weft.connect(sys.argv[1], secret=sys.argv[2]) as cluster:
+    before, x = slabs(), cluster.array("x")
+    print("read", x[0], slabs() > before, flush=True)
+"""
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can become another user")
+@pytest.mark.parametrize("user", [0, 65534])
+def test_only_the_lenders_user_maps_small_arrays(pool: Pool, user: int) -> None:
+    pool.cluster.array("first", (1 << 20,), "i8")
+    pool.cluster.array("x", data=[3])
+    reader = pool.crew.start("reader", "-c", OTHER_USER, pool.url, pool.secret, str(user))
+    assert reader.line_with("read ", DEADLINE_S).split() == ["read", "3", str(user == 0)]
 
 
 def test_detached_reader_keeps_the_sealed_content(pool: Pool) -> None:

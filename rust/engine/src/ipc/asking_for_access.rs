@@ -11,7 +11,7 @@ use weft_sys::local_peer::{Connection, CounterPage, Credentials, RECORD_BYTES_MA
 use weft_sys::readiness::{self, Interest};
 use weft_wire::{Code, Refusal};
 
-use crate::ipc::{GRANTED, GRANTED_BYTES, HELLO_BYTES, MAGIC};
+use crate::ipc::{GRANTED, GRANTED_BYTES, GRANTED_SMALL, HELLO_BYTES, MAGIC};
 
 /// The longest sleep before the deadline is checked again.
 const SLEEP_SLICE: Duration = Duration::from_millis(50);
@@ -92,6 +92,8 @@ pub struct Granted {
     pub expires_at_ms: u64,
     /// Its offset in the descriptor.
     pub offset: u64,
+    /// Whether it is the start of a small extent.
+    pub is_small: bool,
     /// How to open it, if it is a GPU's.
     pub gpu: Option<SharedMemory>,
 }
@@ -100,7 +102,8 @@ pub struct Granted {
 pub fn granted(record: &[u8]) -> Option<Result<Granted, Refusal>> {
     let (fixed, tail) = record.split_at_checked(GRANTED_BYTES).unwrap_or((record, &[]));
     let gpu = <&[u8; SharedMemory::BYTES]>::try_from(tail).ok().map(SharedMemory::decode);
-    if record.first() == Some(&GRANTED) && fixed.len() == GRANTED_BYTES && (tail.is_empty() || gpu.is_some()) {
+    let is_granted = matches!(record.first(), Some(&(GRANTED | GRANTED_SMALL)));
+    if is_granted && fixed.len() == GRANTED_BYTES && (tail.is_empty() || gpu.is_some()) {
         let short = |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
         let number = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
         let slot = usize::try_from(short(1)).ok().filter(|slot| *slot < SLOTS)?;
@@ -112,6 +115,7 @@ pub fn granted(record: &[u8]) -> Option<Result<Granted, Refusal>> {
             writable: record[25] == 1,
             expires_at_ms: number(26),
             offset: number(34),
+            is_small: record[0] == GRANTED_SMALL,
             gpu,
         }));
     }

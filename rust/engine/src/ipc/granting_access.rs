@@ -6,7 +6,7 @@
 //!
 //! A lender also hands its extents to processes of other users, which map and read them. Such a client has already
 //! opened the extent over TCP, and presents the same grant here. The kernel allows it to read the memory and nothing
-//! else, and its gates are on a counter page of its own.
+//! else, and its gates are on a counter page of its own. Small extents share a file, so other users read those over TCP.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use weft_cuda::SharedMemory;
 use weft_sys::local_peer::{Credentials, user};
 use weft_transport::{Granted, Identity, Server};
-use weft_wire::{Code, Refusal};
+use weft_wire::{Code, Range, Refusal};
 
 use crate::ipc::GPU_INDEX;
 use crate::ipc::sharing_server::{AccessPolicy, AttachRequest, GrantedMemory, IpcServer, Right, lost};
@@ -50,7 +50,7 @@ impl AccessPolicy for Owned {
     }
 
     /// Has the server check an `open`, and returns the memory of the buffer or the extent.
-    fn examine(&self, record: &[u8]) -> Result<GrantedMemory, Refusal> {
+    fn examine(&self, record: &[u8], who: &Credentials) -> Result<GrantedMemory, Refusal> {
         let asked = AttachRequest::decode(record)?;
         let index = if asked.index == GPU_INDEX { 0 } else { asked.index };
         let granted = self.extents.0.examine(index.into(), asked.life, asked.opening)?;
@@ -58,7 +58,7 @@ impl AccessPolicy for Owned {
         if extent.is_on_gpu() != (asked.index == GPU_INDEX) {
             return Err(Refusal::new(Code::NotSupported, "this is GPU memory, or was mistaken for it"));
         }
-        let Some(buffer) = buffer_of(&extent.region_id) else { return shared_extent(&granted) };
+        let Some(buffer) = buffer_of(&extent.region_id) else { return shared_extent(&granted, who) };
         let reachable = self.memory.reachable(buffer).ok_or_else(lost)?;
         let gpu = if extent.is_on_gpu() {
             let shared = SharedMemory::of(reachable.span);
@@ -75,6 +75,7 @@ impl AccessPolicy for Owned {
             writable: granted.rights.can_write() && reachable.writable,
             expires_at_ms: granted.expires_at_ms,
             lent,
+            is_small: false,
             gpu,
         })
     }
@@ -107,9 +108,9 @@ impl AccessPolicy for Extents {
     }
 
     /// Checks an `open` as the server would, and returns the extent's memory to be mapped.
-    fn examine(&self, record: &[u8]) -> Result<GrantedMemory, Refusal> {
+    fn examine(&self, record: &[u8], who: &Credentials) -> Result<GrantedMemory, Refusal> {
         let asked = AttachRequest::decode(record)?;
-        shared_extent(&self.0.examine(asked.index.into(), asked.life, asked.opening)?)
+        shared_extent(&self.0.examine(asked.index.into(), asked.life, asked.opening)?, who)
     }
 
     /// Whether the extent still exists, under no newer generation, and has not spilled.
@@ -121,19 +122,24 @@ impl AccessPolicy for Extents {
 }
 
 /// The memory of an extent, to be mapped for reading.
-fn shared_extent(granted: &Granted) -> Result<GrantedMemory, Refusal> {
+fn shared_extent(granted: &Granted, who: &Credentials) -> Result<GrantedMemory, Refusal> {
     let extent = &granted.extent;
     // A lane names its writer, and checks its gate at every read. A program that maps the extent into its window
     // does neither.
-    let lent = extent.share(granted.writer != (0, 0));
-    let lent = lent.ok_or_else(|| Refusal::new(Code::NotSupported, "this extent is not shared directly"))?;
+    let is_revocable = granted.writer != (0, 0);
+    let small = if is_revocable && who.user == user() { extent.share_small() } else { None };
+    let is_small = small.is_some();
+    let whole = || Some((extent.share(is_revocable)?, Range { offset: 0, length: extent.size_bytes() }));
+    let (lent, range) =
+        small.or_else(whole).ok_or_else(|| Refusal::new(Code::NotSupported, "this extent is not shared directly"))?;
     Ok(GrantedMemory {
         right: Right::Extent(Arc::clone(&extent.region_id), extent.index, granted.generation),
         base: 0,
-        size: extent.size_bytes(),
+        size: range.length,
         writable: false,
         expires_at_ms: granted.expires_at_ms,
-        lent: Some((lent, 0)),
+        lent: Some((lent, range.offset)),
+        is_small,
         gpu: None,
     })
 }

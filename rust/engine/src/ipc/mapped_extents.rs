@@ -110,7 +110,8 @@ impl MappedExtents {
             return;
         };
         let Some(Ok(granted)) = asking_for_access::granted(&answer[..length]) else { return };
-        let Ok(tail) = usize::try_from(written_bytes(granted.length)) else { return };
+        let bitmap_bytes = if granted.is_small { 0 } else { written_bytes(granted.length) };
+        let Ok(tail) = usize::try_from(bitmap_bytes) else { return };
         let mapped = descriptor.and_then(|descriptor| self.watch.map(local_peer, &granted, descriptor, tail));
         if let Some(shown) = mapped {
             self.counters.extents.fetch_add(1, Ordering::Relaxed);
@@ -166,7 +167,7 @@ fn pages_of(range: &Range) -> std::ops::RangeInclusive<u64> {
     range.offset / PAGE_BYTES..=(range.offset + range.length - 1) / PAGE_BYTES
 }
 
-/// Whether a page has content, according to the bitmap behind it.
+/// Whether a page has content, according to the bitmap behind it. Without one, every page has.
 fn is_written(view: &View, content: u64, page: u64) -> bool {
     let at = usize::try_from(content + page / 64 * 8).expect("a mapping fits");
     view.word(at).is_none_or(|word| word & (1 << (page % 64)) != 0)

@@ -55,6 +55,8 @@ const HELLO_BYTES: usize = 28;
 const GRANTED: u8 = 0;
 /// The first byte of a refusal; the code and an explanation follow.
 const REFUSED: u8 = 1;
+/// The first byte of a grant for the start of a small extent, which no bitmap follows.
+const GRANTED_SMALL: u8 = 2;
 /// The length of a grant: this byte, slot u32, gate number u32, address u64, size u64, writable u8, expiry u64, and
 /// the buffer's offset in the descriptor u64, which is meaningless without a descriptor.
 const GRANTED_BYTES: usize = 42;

@@ -22,7 +22,7 @@ use weft_transport::{Bypass, Server};
 use weft_wire::{Code, Reader, Refusal};
 
 use crate::ipc::listeners::Listeners;
-use crate::ipc::{GRANTED, GRANTED_BYTES, HELLO_BYTES, MAGIC, REFUSED};
+use crate::ipc::{GRANTED, GRANTED_BYTES, GRANTED_SMALL, HELLO_BYTES, MAGIC, REFUSED};
 use crate::registered_buffers::Withdraw;
 
 /// Most local peers at once; each has a counter page of 64 KiB.
@@ -83,7 +83,7 @@ pub trait AccessPolicy: Send + Sync + 'static {
     ///
     /// # Errors
     /// The refusal to send.
-    fn examine(&self, record: &[u8]) -> Result<GrantedMemory, Refusal>;
+    fn examine(&self, record: &[u8], who: &Credentials) -> Result<GrantedMemory, Refusal>;
 
     /// Whether the memory just granted is still available. Called after the gate exists, so that a concurrent
     /// revocation either closes the gate or is noticed here.
@@ -104,12 +104,15 @@ pub struct GrantedMemory {
     pub expires_at_ms: u64,
     /// A descriptor to map it, and its offset in that.
     pub lent: Option<(OwnedFd, u64)>,
+    /// Whether it is the start of a small extent.
+    pub is_small: bool,
     /// How another process opens it, if it is a GPU's.
     pub gpu: Option<SharedMemory>,
 }
 
 struct Client {
     connection: Connection,
+    who: Credentials,
     counter_page: Arc<CounterPage>,
     gone: Arc<AtomicBool>,
     /// The counter page's slots in use, by right, and the free ones.
@@ -311,11 +314,10 @@ impl Shared {
 
     fn accept(&self, poller: &Poller, listeners: &Listeners, token_next: &mut u64) {
         while let Some(connection) = listeners.accept() {
-            let heard = connection.credentials().is_ok_and(|who| self.policy.accepts_client(&who));
-            let mut local_peers = self.lock();
-            if !heard {
+            let Some(who) = connection.credentials().ok().filter(|who| self.policy.accepts_client(who)) else {
                 continue;
-            }
+            };
+            let mut local_peers = self.lock();
             if local_peers.len() == LOCAL_PEERS_MAX {
                 // Any process on this host may connect without being granted anything. When the table is full, such a
                 // connection makes room for the next.
@@ -338,6 +340,7 @@ impl Shared {
             }
             let client = Client {
                 connection,
+                who,
                 counter_page: Arc::new(counter_page),
                 gone: Arc::new(AtomicBool::new(false)),
                 slots: HashMap::new(),
@@ -353,15 +356,15 @@ impl Shared {
     /// Answers one record of a local peer; the end of its connection releases what it attached.
     fn answer(&self, poller: &Poller, token: u64, ended: bool) {
         let mut record = [0u8; RECORD_BYTES_MAX];
-        let received = match self.lock().get(&token) {
-            Some(client) => client.connection.receive(&mut record),
+        let (received, who) = match self.lock().get(&token) {
+            Some(client) => (client.connection.receive(&mut record), client.who),
             None => return,
         };
         let over = match received {
             Ok((0, _)) => true,
             // Check the request without holding the lock: a newer right may revoke older ones, which takes the lock
             // too.
-            Ok((length, _)) => !self.answer_with(token, self.policy.examine(&record[..length])),
+            Ok((length, _)) => !self.answer_with(token, self.policy.examine(&record[..length], &who)),
             Err(error) => error.kind() != io::ErrorKind::WouldBlock || ended,
         };
         if over && let Some(client) = self.lock().remove(&token) {
@@ -404,7 +407,7 @@ impl Shared {
             return Err(lost());
         }
         let mut answer = Vec::with_capacity(GRANTED_BYTES);
-        answer.push(GRANTED);
+        answer.push(if given.is_small { GRANTED_SMALL } else { GRANTED });
         answer.extend_from_slice(&slot.to_le_bytes());
         answer.extend_from_slice(&number.to_le_bytes());
         answer.extend_from_slice(&given.base.to_le_bytes());

@@ -519,9 +519,16 @@ impl Extent {
         self.lent_memory().filter(|_| !self.is_incomplete() && !self.is_lost())?.share(is_revocable)
     }
 
+    /// The same for a small extent, with the range of the file that shows the start of its content. There is no bitmap,
+    /// and the rest of the file has other extents. The reader's right must be revocable.
+    pub fn share_small(&self) -> Option<(OwnedFd, Range)> {
+        let slot = self.slot().filter(|_| !self.is_incomplete())?;
+        slot.share().map(|(descriptor, offset)| (descriptor, Range { offset, length: slot.used_bytes() }))
+    }
+
     /// Whether such a descriptor still shows the content.
     pub fn is_shared(&self) -> bool {
-        self.lent_memory().is_some_and(LentMemory::is_shared)
+        self.slot().is_some() || self.lent_memory().is_some_and(LentMemory::is_shared)
     }
 
     fn span(&self) -> Span {

@@ -444,11 +444,13 @@ impl Store {
 
     /// Releases one extent's memory. Does nothing if the extent does not exist.
     pub fn release(&self, region_id: &str, index: u32) {
+        let mut removed = None;
         {
             let mut table = self.table.write_unpoisoned();
             let Table { regions, extent_count, large_count, large_bytes } = &mut *table;
             if let Some(served) = regions.get_mut(region_id) {
-                if let Some(extent) = served.extents.remove(&index) {
+                removed = served.extents.remove(&index);
+                if let Some(extent) = &removed {
                     extent.released.store(true, Ordering::Release);
                     *extent_count -= 1;
                     if extent.slot().is_none() {
@@ -463,6 +465,8 @@ impl Store {
             }
         }
         self.bypasses.release(region_id, index);
+        // Only now, because a process that has mapped a small extent would read zeros, or the next one in its slot.
+        drop(removed);
         // Earlier content that never reached a disk was on the heap.
         trim_heap();
     }
