@@ -145,6 +145,12 @@ impl ArrayChannel {
         })
     }
 
+    /// Whether the last write or fill may have stored a byte, even if it failed.
+    #[getter]
+    fn may_have_stored(&self) -> bool {
+        self.channel.lock_unpoisoned().may_have_stored()
+    }
+
     /// None if no length is `announced`, and a replica of the extent is unresponsive.
     fn exchange_length(
         &self,

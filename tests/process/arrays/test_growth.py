@@ -13,6 +13,8 @@ from tests.process.arrays.test_operation_costs import cost as cost
 from tests.process.conftest import MIB
 from weft import errors
 from weft.client.arrays.resizing import Resizer
+from weft.client.regions import array_link
+from weft.client.regions.array_link import ArrayLink
 
 pytestmark = pytest.mark.process
 
@@ -60,6 +62,36 @@ def test_stale_handle_indexes_with_the_new_length(pool, other, index, was_resize
     np.testing.assert_array_equal(reader[index], expected[index])
     writer[index] = expected[index] = -1
     np.testing.assert_array_equal(x[:], expected)
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("index", [-1, [0, 3000, -1]])
+def test_assignment_from_the_end_asks_for_no_length_until_it_is_refused(pool, other, monkeypatch, replicas, index):
+    x, expected = pool.cluster.array("x", data=numbered(0, 5000), replicas=replicas), numbered(0, 5002)
+    writer, questions, ask_length = other.array("x"), [], ArrayLink.ask_length
+    monkeypatch.setattr(array_link, "_WARM_S", 600.0)
+    writer[index] = expected[:5000][index] = -1
+    monkeypatch.setattr(ArrayLink, "ask_length", lambda link, **named: questions.append(link) or ask_length(link))
+    writer[index] = expected[:5000][index] = -2
+    assert not questions
+    x.append(numbered(5000, 2))
+    writer[index] = expected[index] = -3
+    np.testing.assert_array_equal(x[:], expected)
+
+
+def test_assignment_from_the_end_that_was_stored_in_part_is_not_repeated(pool, other, monkeypatch):
+    x, writer, write = pool.cluster.array("x", data=[1, 2, 3]), other.array("x"), ArrayLink.write
+
+    def in_two_parts(link, ranges, start, data, *rest):
+        monkeypatch.setattr(ArrayLink, "write", write)
+        write(link, ranges, start, data[:8], *rest)
+        x.append([4])
+        write(link, ranges, start + 8, data[8:], *rest)
+
+    monkeypatch.setattr(ArrayLink, "write", in_two_parts)
+    with pytest.raises(errors.RegionNotReady, match="count from its start"):
+        writer[-2:] = np.array([8, 9])
+    assert x[:].tolist() == [1, 8, 3, 4]
 
 
 def test_removed_rows_are_out_of_reach_and_return_as_zeros(pool, other):

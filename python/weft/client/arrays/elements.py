@@ -16,12 +16,14 @@ from weft.client.arrays.pinned_link import Reshaped
 from weft.client.arrays.rows import Rows, RowTracker
 from weft.client.arrays.spans import is_dense_mask
 from weft.client.formats.blocks import bytes_of
-from weft.client.regions.array_link import ArrayLink
+from weft.client.regions.array_link import ArrayLink, WriteTrace
 from weft.model.array import ArrayDescription
 from weft.model.errors import BadArgument, RegionNotReady
 
 ATTEMPTS_MAX: Final = 64
 """How many resizes of others can interrupt an operation."""
+_TRACED_BYTES_MAX: Final = 1 << 20
+"""A larger write hardly notices another round trip. One that uses threads cannot tell that nothing was stored."""
 
 
 class Elements:
@@ -46,15 +48,16 @@ class Elements:
         """What an index selects at that length."""
         return select(index, rows.shape, self.dtype.itemsize, self.header_bytes)
 
-    def store(self, rows: Rows, selection: Selection, value: NDArray[Any]) -> None:
+    def store(self, rows: Rows, selection: Selection, value: NDArray[Any], trace: WriteTrace | None = None) -> None:
         """Write a value of the selection's shape, which is not empty. Raises Reshaped."""
+        link = rows.link if trace is None else rows.link._replace(trace=trace)
         if not rows.history.lost:
-            write_selection(rows.link, selection, value, self.dtype)
+            write_selection(link, selection, value, self.dtype)
         elif selection.run_bytes % self.row_bytes:
             refuse_lost(self.tracker, rows, selection.rows, "a part of them cannot be assigned")
-            write_selection(rows.link, selection, value, self.dtype)
+            write_selection(link, selection, value, self.dtype)
         else:
-            write_selection(rows.link, selection, value, self.dtype)
+            write_selection(link, selection, value, self.dtype)
             report_rewritten(self.tracker, rows, selection.rows)
 
     def kept_changing(self) -> RegionNotReady:
@@ -102,16 +105,25 @@ class Elements:
 
     def _write(self, rows: Rows, is_current: bool, index: Any, value: Any) -> None:
         selection = self.select(rows, index)
-        # Repeated with another length, it would reach other rows than the attempt that may have been stored in part.
-        is_from_end = selection.length_use is LengthUse.FROM_END
-        if not is_current and (is_from_end or _needs_length(rows, selection)):
+        if not is_current and _needs_length(rows, selection):
             raise _LengthNeeded
         value = broadcast_value(value, self.dtype, selection)
+        if not value.size:
+            return
+        if selection.length_use is LengthUse.FROM_END:
+            self._store_from_end(rows, is_current, selection, value)
+        else:
+            self.store(rows, selection, value)
+
+    def _store_from_end(self, rows: Rows, is_current: bool, selection: Selection, value: NDArray[Any]) -> None:
+        """With another length, this reaches other rows. So it may be repeated only if it has stored nothing."""
+        if not is_current and not (self.link.is_warm and value.size * self.dtype.itemsize <= _TRACED_BYTES_MAX):
+            raise _LengthNeeded
+        trace = WriteTrace()
         try:
-            if value.size:
-                self.store(rows, selection, value)
+            self.store(rows, selection, value, trace)
         except Reshaped:
-            if not is_from_end:
+            if not trace.may_have_stored:
                 raise
             name = self.link.key.name
             message = f"{name!r} was resized during an assignment that counts from its end, which may be stored in part"

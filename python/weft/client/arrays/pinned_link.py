@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from weft.api.arrays import ArrayGrant
-from weft.client.regions.array_link import ArrayLink, Ranges, RegionKey
+from weft.client.regions.array_link import ArrayLink, Ranges, RegionKey, WriteTrace
 from weft.model.array_rows import NO_HISTORY
 
 
@@ -17,6 +17,7 @@ class PinnedLink(NamedTuple):
     link: ArrayLink
     cut_count: int
     length: int | None
+    trace: WriteTrace | None = None
 
     @property
     def key(self) -> RegionKey:
@@ -41,11 +42,11 @@ class PinnedLink(NamedTuple):
 
     def write(self, ranges: Ranges, start: int, data: memoryview) -> None:
         """See `ArrayLink.write`."""
-        self.link.write(ranges, start, data, self.check)
+        self.link.write(ranges, start, data, self.check, self.trace)
 
     def fill(self, ranges: Ranges, start: int, length: int, pattern: bytes) -> None:
         """See `ArrayLink.fill`."""
-        self.link.fill(ranges, start, length, pattern, self.check)
+        self.link.fill(ranges, start, length, pattern, self.check, self.trace)
 
 
 Link = ArrayLink | PinnedLink

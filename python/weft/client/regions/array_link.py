@@ -6,6 +6,7 @@ repeated, which is harmless. `docs/internals/decisions/0025-fencing-for-array-wr
 
 import copy
 import errno
+import math
 import secrets
 import threading
 import time
@@ -70,6 +71,7 @@ _STAGED_BYTES: Final = 64 << 20
 _MEASURED_BYTES_MIN: Final = 4 << 20
 _MEASURED_RUN_BYTES_MIN: Final = 4096
 """Smaller transfers, and those of smaller runs, show the latency or the CPU's speed rather than the bandwidth."""
+_WARM_S: Final = 1.0
 _IDLE_CHANNELS_MAX: Final = 64
 """Channels that are kept for later operations. Each has a connection to every lender that it has used."""
 
@@ -117,6 +119,12 @@ class _Failures:
         return time.monotonic() > min(self._since_s + _FAILING_S, self._first_s + _RECOVERING_S)
 
 
+class WriteTrace:
+    """Tells the caller of writes that failed whether the array may have changed."""
+
+    may_have_stored = False
+
+
 def _any_grant(_: ArrayGrant) -> None:
     """Accept it."""
 
@@ -149,12 +157,18 @@ class ArrayLink:
         """Start without a grant or connections, as a forked child must."""
         self._lock = threading.Lock()
         self._access: _Access | None = None
+        self._wrote_at_s = -math.inf
         self._idle: deque[ArrayChannel] = deque(maxlen=_IDLE_CHANNELS_MAX)
 
     @property
     def granted(self) -> ArrayGrant | None:
         """The last grant."""
         return None if (access := self._access) is None else access.granted
+
+    @property
+    def is_warm(self) -> bool:
+        """Whether it has just written. A write into a connection that was closed meanwhile has no known outcome."""
+        return time.perf_counter() < self._wrote_at_s + _WARM_S
 
     def read(self, ranges: Ranges, start: int, into: memoryview, check: Check = _any_grant) -> None:
         """Fill a buffer with the bytes of `ranges`, from their byte `start` on."""
@@ -179,7 +193,9 @@ class ArrayLink:
                 read_part(start + done, part := staged[: len(into) - done])
                 into[done : done + len(part)] = part
 
-    def write(self, ranges: Ranges, start: int, data: memoryview, check: Check = _any_grant) -> None:
+    def write(
+        self, ranges: Ranges, start: int, data: memoryview, check: Check = _any_grant, trace: WriteTrace | None = None
+    ) -> None:
         """Write bytes of `ranges`, from their byte `start` on. Returns when every replica has them."""
 
         def write_part(first: int, part: memoryview | bytes) -> None:
@@ -188,7 +204,7 @@ class ArrayLink:
                 channel.write(access.native, ranges, first, part)
                 self._measure(ranges, len(part), began_s)
 
-            self._run(write, check, writes=True)
+            self._store(write, check, trace)
 
         try:
             write_part(start, data)
@@ -199,11 +215,17 @@ class ArrayLink:
             for done in range(0, len(data), _STAGED_BYTES):
                 write_part(start + done, bytes(data[done : done + _STAGED_BYTES]))
 
-    def fill(self, ranges: Ranges, start: int, length: int, pattern: bytes, check: Check = _any_grant) -> None:
+    def fill(
+        self,
+        ranges: Ranges,
+        start: int,
+        length: int,
+        pattern: bytes,
+        check: Check = _any_grant,
+        trace: WriteTrace | None = None,
+    ) -> None:
         """As `write`, for `length` bytes that are not sent: the region's byte `o` becomes `pattern[o % 8]`."""
-        self._run(
-            lambda channel, access: channel.fill(access.native, ranges, start, length, pattern), check, writes=True
-        )
+        self._store(lambda channel, access: channel.fill(access.native, ranges, start, length, pattern), check, trace)
 
     def fence(self, check: Check = _any_grant) -> None:
         """Show the grant to a lender of every extent. One that has lost the coordinator would accept older ones."""
@@ -241,6 +263,17 @@ class ArrayLink:
         """Ask the coordinator for the array's current state. Raises RegionNotFound if it was deleted."""
         with self._lock:
             return self._ask().granted
+
+    def _store(self, store: Callable[[ArrayChannel, _Access], None], check: Check, trace: WriteTrace | None) -> None:
+        def traced(channel: ArrayChannel, access: _Access) -> None:
+            try:
+                store(channel, access)
+            finally:
+                if trace is not None and channel.may_have_stored:
+                    trace.may_have_stored = True
+
+        self._run(traced, check, writes=True)
+        self._wrote_at_s = time.perf_counter()
 
     def _run[T](self, operation: Callable[[ArrayChannel, _Access], T], check: Check, *, writes: bool = False) -> T:
         timeout_s = self._session.outage_timeout_s

@@ -138,6 +138,7 @@ pub struct ArrayChannel {
     client: Option<RegionClient>,
     /// The lenders at which bytes of a failed write may still arrive.
     unfenced: BTreeSet<Arc<str>>,
+    may_have_stored: bool,
     should_stop: fn() -> bool,
 }
 
@@ -150,7 +151,12 @@ impl Default for ArrayChannel {
 impl ArrayChannel {
     /// A channel whose operations call `should_stop` now and then, in the calling thread.
     pub fn stopped_by(should_stop: fn() -> bool) -> Self {
-        Self { client: None, unfenced: BTreeSet::new(), should_stop }
+        Self { client: None, unfenced: BTreeSet::new(), may_have_stored: false, should_stop }
+    }
+
+    /// Whether the last write or fill may have stored a byte, even if it failed.
+    pub const fn may_have_stored(&self) -> bool {
+        self.may_have_stored
     }
 
     /// Fills `into` with the selected bytes, from byte `start` of the result on. After an error, its content is undefined.
@@ -357,6 +363,7 @@ impl ArrayChannel {
     /// to fetch from a replica.
     fn send(&mut self, access: &ArrayAccess, steps: [Vec<Batch>; 2], division: Division) -> Result<(), ArrayError> {
         let mut should_stop = self.should_stop;
+        self.may_have_stored = false;
         for mut batches in steps.into_iter().filter(|batches| !batches.is_empty()) {
             let name_of = |batch: &Batch| access.lender_name(batch.homes[0]);
             for batch in &batches {
@@ -366,7 +373,8 @@ impl ArrayChannel {
                 }
             }
             let client = self.client(access);
-            let failures = client.run_in_threads(&mut batches, division.threads, Policy::Abort, &mut should_stop);
+            let failures = client.run_in_threads(&mut batches, division.threads, Policy::Settle, &mut should_stop);
+            self.may_have_stored |= !failures.is_all_stale;
             let unfinished = batches.iter().filter(|batch| batch.answers().any(|answer| answer.is_none()));
             self.unfenced.extend(unfinished.map(name_of).cloned());
             access.check(failures)?;

@@ -236,7 +236,7 @@ impl RegionClient {
             errors.extend(share.failures.expect("every share has run").errors);
             share.links.into_iter().flatten().for_each(|link| self.keep(link));
         }
-        let failures = Failures { errors, is_stopped };
+        let failures = Failures { errors, is_stopped, is_all_stale: false };
         self.note_rate(batches, began, &failures);
         failures
     }
@@ -361,5 +361,5 @@ fn without_reactor(homes: &Homes, batches: &[Batch], cause: &io::Error) -> Failu
     failed.dedup_by_key(|home| homes.extents[*home].lender);
     let copy = || cause.raw_os_error().map_or_else(|| cause.kind().into(), io::Error::from_raw_os_error);
     let errors = failed.into_iter().map(|home| (home, LenderError::cannot_wait(&homes.name_of(home), copy())));
-    Failures { errors: errors.collect(), is_stopped: false }
+    Failures { errors: errors.collect(), ..Failures::default() }
 }

@@ -37,6 +37,8 @@ pub(super) const STREAMED_BYTES_MIN: u64 = 1 << 20;
 pub(crate) enum Policy {
     /// The first failure ends it.
     Abort,
+    /// The same, but after a refusal of the generation it awaits the other lenders, unless one of them stalls.
+    Settle,
     /// A batch turns to its other homes, and the failure of its last one ends the exchange. If it `spreads`, all of them
     /// are used at once.
     FailOver { spreads: bool },
@@ -51,6 +53,8 @@ pub(crate) struct Failures {
     pub errors: Vec<(usize, LenderError)>,
     /// Whether the caller has stopped it.
     pub is_stopped: bool,
+    /// Whether every request that was sent is known to be refused for its generation.
+    pub is_all_stale: bool,
 }
 
 /// A request on a link.
@@ -133,6 +137,8 @@ pub(super) struct Exchange<'a> {
     lenders: Vec<Lender>,
     in_flight: usize,
     ended: Vec<Ended<Sent>>,
+    /// Whether a lender may have carried out a request.
+    may_have_effect: bool,
     failures: Failures,
 }
 
@@ -155,6 +161,7 @@ impl<'a> Exchange<'a> {
             lenders,
             in_flight: 0,
             ended: Vec::new(),
+            may_have_effect: false,
             failures: Failures::default(),
         }
     }
@@ -179,7 +186,7 @@ impl<'a> Exchange<'a> {
             if is_streamed {
                 self.set_windows(reactor.now().saturating_duration_since(began));
             }
-            if self.is_aborted() || !self.send(reactor.now()) {
+            if self.is_aborted(reactor.now()) || !self.send(reactor.now()) {
                 break;
             }
             if !self.advance(reactor) {
@@ -196,11 +203,20 @@ impl<'a> Exchange<'a> {
         for (link, _) in self.links.iter_mut().zip(&self.lenders).filter(|(_, lender)| lender.in_flight > 0) {
             link.iter_mut().for_each(Link::abandon);
         }
-        self.failures
+        Failures { is_all_stale: !self.may_have_effect && self.in_flight == 0, ..self.failures }
     }
 
-    fn is_aborted(&self) -> bool {
-        self.failures.is_stopped || !self.failures.errors.is_empty() && !matches!(self.policy, Policy::RetryUntil(_))
+    fn is_aborted(&self, now: Instant) -> bool {
+        if self.failures.is_stopped || self.failures.errors.is_empty() {
+            return self.failures.is_stopped;
+        }
+        match self.policy {
+            Policy::RetryUntil(_) => false,
+            Policy::Settle => {
+                self.may_have_effect || self.batches.iter().any(|batch| self.is_stalled(batch, batch.homes[0], now))
+            }
+            Policy::Abort | Policy::FailOver { .. } => true,
+        }
     }
 
     /// Finds the links that are ready, without waiting.
@@ -325,6 +341,7 @@ impl<'a> Exchange<'a> {
                 let bytes = batch.entries[entry].request.payload_bytes();
                 self.in_flight -= 1;
                 self.lenders[lender].release(bytes);
+                self.may_have_effect |= !result.as_ref().is_err_and(|error| error.code == Code::StaleGeneration.name());
                 match result {
                     Ok(answer) => {
                         batch.entries[entry].answer = Some(answer);
@@ -417,6 +434,7 @@ impl<'a> Exchange<'a> {
         for entry in 0..batch.entries.len() {
             if let Some(link) = self.links[lender].as_mut().filter(|_| batch.entries[entry].sent_to == Some(home)) {
                 link.cancel(id_of(number, entry));
+                self.may_have_effect = true;
                 batch.put_back(entry);
                 self.lenders[lender].release(batch.entries[entry].request.payload_bytes());
                 self.in_flight -= 1;

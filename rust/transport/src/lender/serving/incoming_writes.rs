@@ -8,6 +8,7 @@
 //! waiting in the socket: |####|####|##..|     received in place: two pages; staged: half a page
 //! ```
 
+use std::cell::Cell;
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -49,6 +50,7 @@ pub struct Target {
     pub writer: (u64, u64),
     /// Set for a write to an array.
     pub(crate) backlogs: Option<Arc<Backlogs>>,
+    pub(crate) has_stored: Cell<bool>,
 }
 
 impl Target {
@@ -62,14 +64,20 @@ impl Target {
     }
 
     /// Enters the gate, unless a newer attachment or a newer connection of this writer exists.
+    ///
+    /// The writer of an array relies on `StaleGeneration` to mean that nothing of the request was stored.
     fn enter<'a>(&self, extent: &'a Extent) -> Result<Pass<'a>, Refusal> {
-        let pass = extent.gate.enter(self.generation)?;
+        let pass = extent.gate.enter(self.generation).map_err(|stale| {
+            let is_interrupted = self.has_stored.get() && self.backlogs.is_some();
+            if is_interrupted { Refusal::new(Code::Busy, "the array changed during this write") } else { stale }
+        })?;
         extent.check_writer(self.writer.0, self.writer.1)?;
         Ok(pass)
     }
 
     /// Call it inside the gate, so that a backlog is final once its generation is fenced.
     fn note_stored(&self, range: Range) {
+        self.has_stored.set(true);
         if let Some(backlogs) = &self.backlogs
             && self.extent.has_followers.load(Ordering::SeqCst)
         {
@@ -264,6 +272,32 @@ impl Landing {
         if self.done_in_range == self.target.ranges[self.range].length {
             self.range += 1;
             self.done_in_range = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Store;
+
+    #[test]
+    fn write_to_an_array_is_stale_only_if_it_has_stored_nothing() {
+        for (stored_bytes, code) in [(0, Code::StaleGeneration), (PAGE_BYTES, Code::Busy)] {
+            let store = Store::default();
+            store.reserve("r1", 0, weft_wire::STRIPE_BYTES, 1).expect("memory");
+            let mut landing = Landing::new(Target {
+                extent: store.find("r1", 0).expect("it is reserved"),
+                generation: 1,
+                ranges: vec![Range { offset: 0, length: 2 * PAGE_BYTES as u64 }],
+                stride: None,
+                writer: (0, 0),
+                backlogs: Some(Arc::clone(&store.backlogs)),
+                has_stored: false.into(),
+            });
+            assert!(matches!(landing.take(&vec![1; stored_bytes]).1, Landed::Partial));
+            assert!(store.raise_briefly("r1", 2));
+            assert!(matches!(landing.take(&[1; PAGE_BYTES]).1, Landed::Refused(refusal) if refusal.code == code));
         }
     }
 }

@@ -468,7 +468,7 @@ impl Session {
             extent.has_followers.store(true, Ordering::SeqCst);
         }
         let backlogs = handle.is_shared.then(|| Arc::clone(&shared.store.backlogs));
-        Ok(Target { extent, generation: handle.generation, ranges, stride, writer, backlogs })
+        Ok(Target { extent, generation: handle.generation, ranges, stride, writer, backlogs, has_stored: false.into() })
     }
 }
 
