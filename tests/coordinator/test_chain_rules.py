@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from harness.core import register_node
 from weft.api.rotation.messages import as_signed, sign
 from weft.api.secret import RotationOrder
 from weft.coordinator.chain import blocks
@@ -14,9 +15,10 @@ from weft.ledger.core.replay import follow
 from weft.ledger.core.snapshot import parse_snapshot, restore
 from weft.model import commands
 from weft.model.access import Recipient, Rotation
+from weft.model.array import ArrayDescription
 from weft.model.batch import unseal
 from weft.model.digest_encoding import canonical_bytes
-from weft.model.errors import Internal, InvalidField, RotationRefused, Unavailable
+from weft.model.errors import AnswerForgotten, Internal, InvalidField, RotationRefused, Unavailable
 from weft.model.events import ObjectRegistered
 from weft.model.keyring import Phase
 from weft.model.signing_keys import Domain, SigningKey
@@ -101,6 +103,31 @@ def test_request_that_is_repeated_at_another_member_gets_the_first_answer(chain)
     chain.send(0, commands.DeleteObject(object_hash="a"))
     assert chain.send(2, register("a"), named=True) == [first] == [again]
     assert "a" not in chain.state.objects
+
+
+def test_append_is_refused_once_its_answer_is_forgotten(chain):
+    array = ArrayDescription(label="uint8", shape=(0, 0), descr="'|u1'")
+    chain.send(
+        0,
+        commands.FoundCluster(name="c", nodes=(register_node("a", 4),)),
+        commands.AdmitBeat(node_id="a", incarnation=1),
+        commands.PlanRegion(name="x", size_bytes=len(array.header()), array=array),
+    )
+    region_id = chain.state.region_ids.get("x")
+    chain.send(0, commands.ConfirmRegion(region_id=region_id))
+    append = commands.ResizeArray(
+        name="x", region_id=region_id, row_bytes=0, rows=5, appends=True, seen_position=chain.state.marks.position
+    )
+    first = chain.send(0, append, named=True)
+    for number in range(9):
+        chain.send(1, register(f"o{number}"), named=True)
+    assert chain.complain(1, 2) == 1
+    assert chain.send(1, append, named=True) == first
+    chain.send(1, register("last"), named=True)
+    [refused] = chain.send(1, append, named=True)
+    assert (type(refused), chain.state.regions.get(region_id).array.rows) == (AnswerForgotten, 5)
+    [fresh] = chain.send(1, msgspec.structs.replace(append, seen_position=refused.facts["position"]), named=True)
+    assert fresh.events[0].first_row == 5
 
 
 def test_command_that_fails_halfway_leaves_no_trace(chain, monkeypatch):

@@ -16,12 +16,17 @@ REWRITTEN_RANGES_MAX: Final = 2_048
 
 
 class ResizeBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The new length of the array with this id, or with `appends` how many rows to add."""
+    """The new length of the array with this id, or with `appends` how many rows to add.
+
+    With a `Weft-Request-Id`, `seen_position` is a `Weft-Position` from before the first attempt, and the same in all
+    attempts. If it is too old to recognize a repeat, the request is refused with ANSWER_FORGOTTEN.
+    """
 
     region_id: RegionIdText
     row_bytes: Count
     rows: Count
     appends: bool = False
+    seen_position: Count = 0
 
 
 class Resized(msgspec.Struct, frozen=True, kw_only=True):
@@ -67,7 +72,7 @@ ARRAY_ROWS: Final[tuple[Route, ...]] = (
         body=ResizeBody,
         reply=Resized,
         takes_ms=MEMORY_WAIT_MS,
-        errors=_CHANGE_ERRORS,
+        errors=(*_CHANGE_ERRORS, errors.AnswerForgotten),
     ),
     Route(
         operation="report_cleared_rows",

@@ -215,13 +215,14 @@ class DropReplica(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class ResizeArray(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Set an array's length, or with `appends` add so many rows."""
+    """Set an array's length, or with `appends` add so many rows. No attempt was made before `seen_position`."""
 
     name: RegionName
     region_id: RegionId
     row_bytes: int
     rows: int
     appends: bool = False
+    seen_position: int = 0
 
 
 class ClearRows(msgspec.Struct, frozen=True, kw_only=True, tag=True):

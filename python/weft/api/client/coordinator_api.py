@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from types import NoneType
 from typing import TYPE_CHECKING, Any
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, UnsetType, structs
 from msgspec.structs import asdict
 
 from weft.api.array_rows import MEMORY_WAIT_MS, ClearedBody, RepairBody, ResizeBody, Resized, RewrittenBody
@@ -19,7 +19,7 @@ from weft.api.caches import CacheBody, CacheDeletedBody, CacheInfo, CacheList
 from weft.api.chain import ChainStatus
 from weft.api.client.call import ApiCall, path_names
 from weft.api.client.flow import Flow, Pause, now
-from weft.api.client.retry import perform
+from weft.api.client.retry import Attempts, perform
 from weft.api.cluster import ClusterBody, ClusterCreated, ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointBody, EndpointInfo, EndpointList, EndpointRegisteredBody
 from weft.api.engine_nodes import RegistrationBody, RegistrationReply
@@ -49,14 +49,17 @@ from weft.api.secret import KeyringReport, KeyringTarget
 from weft.model.array import ArrayDescription
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import (
+    AnswerForgotten,
     BadArgument,
     InvalidField,
     NotSupported,
+    OutcomeUnknown,
     RegionExists,
     RegionNotFound,
     RegionNotReady,
     RegionSealed,
     TimedOut,
+    Unavailable,
 )
 from weft.model.object_name import FileAttributes
 from weft.model.region import Replicas, reserve_ms_max
@@ -80,6 +83,8 @@ _RELEASE_MS = 250
 # How often to check whether a deleted region is gone. Lenders release the memory with their next heartbeat, which comes
 # at once.
 _DELETION_PAUSE_S = 0.05
+# How many log positions a resize tries. A fresh one is too old only if thousands of changes overtake the request.
+_POSITIONS_MAX = 8
 
 
 class CoordinatorApi:
@@ -88,6 +93,8 @@ class CoordinatorApi:
     def __init__(self, token: str | Callable[[], str | None] | None = None, timeout_s: float = TIMEOUT_S) -> None:
         self._token = token
         self._timeout_s = timeout_s
+        self.seen_position = 0
+        """The log position of the last response; 0 before the first."""
 
     def health(self, timeout_s: float | None = None) -> Flow[HealthBody]:
         """The coordinator's health."""
@@ -253,9 +260,25 @@ class CoordinatorApi:
         """Raise a region's number of replicas. Raises CapacityExceeded."""
         return self._ask("add_replicas", RegionInfo, None, name, body=ReplicasBody(replicas=replicas))
 
-    def resize_array(self, name: str, body: ResizeBody) -> Flow[Resized]:
-        """Set an array's length, or take rows at its end. A repeat takes none while the answer is remembered."""
-        return self._ask("resize_array", Resized, None, name, body=body, wait_ms=MEMORY_WAIT_MS)
+    def resize_array(self, name: str, body: ResizeBody, attempts: Attempts) -> Flow[Resized]:
+        """Set an array's length, or take rows at its end, at most once for `attempts`. Raises OutcomeUnknown."""
+        for _ in range(_POSITIONS_MAX):
+            if not attempts.may_have_happened:
+                attempts.seen_position = self.seen_position
+            body = structs.replace(body, seen_position=attempts.seen_position)
+            try:
+                return (
+                    yield from self._ask(
+                        "resize_array", Resized, None, name, attempts=attempts, body=body, wait_ms=MEMORY_WAIT_MS
+                    )
+                )
+            except AnswerForgotten as error:
+                if attempts.may_have_happened:
+                    raise _outcome_unknown(name, appends=body.appends) from None
+                self._note_position(int(error.facts["position"]))
+        raise Unavailable(
+            f"the coordinator is too busy to resize {name!r}, which is unchanged; try again", reason="busy"
+        )
 
     def report_cleared_rows(self, name: str, body: ClearedBody) -> Flow[Done]:
         """Let an array grow again after its removed rows were zeroed."""
@@ -574,17 +597,41 @@ class CoordinatorApi:
             yield Pause(_DELETION_PAUSE_S)
         raise _still_exists(name, limit_s)
 
-    def _ask[T](self, operation: str, reply: type[T], timeout_s: float | None, *in_path: str, **rest: Any) -> Flow[T]:
+    def _ask[T](
+        self,
+        operation: str,
+        reply: type[T],
+        timeout_s: float | None,
+        *in_path: str,
+        attempts: Attempts | None = None,
+        **rest: Any,
+    ) -> Flow[T]:
         path = dict(zip(path_names(operation), in_path, strict=True))
         token = self._token() if callable(self._token) else self._token
         call = ApiCall(operation=operation, reply=reply, path=path, token=token, **rest)
         limit_s = (self._timeout_s if timeout_s is None else timeout_s) + call.wait_ms / 1000
-        return (yield from perform(call, (yield from now()) + limit_s))
+        return (yield from perform(call, (yield from now()) + limit_s, attempts, self._note_position))
+
+    def _note_position(self, position: int) -> None:
+        self.seen_position = position
 
 
 def _given(**values: str | int) -> dict[str, str | int]:
     """A query of the values that are set."""
     return {name: int(value) if isinstance(value, bool) else value for name, value in values.items() if value}
+
+
+def _outcome_unknown(name: str, *, appends: bool) -> OutcomeUnknown:
+    remedy = (
+        "no data was written, but the array may have got the rows as zeros; append again if that does no harm"
+        if appends
+        else "check its length, and resize it again if necessary"
+    )
+    return OutcomeUnknown(
+        f"it is unknown whether the length of {name!r} was changed, because the coordinator's answer was lost, and is "
+        f"no longer remembered; {remedy}",
+        region=name,
+    )
 
 
 def _still_exists(name: str, limit_s: float) -> TimedOut:

@@ -7,22 +7,26 @@ twice. After a temporary failure, a request is sent again:
     under a new id      if nothing has changed: a coordinator refused the request, or none was reached
 
 If a later attempt reaches no coordinator, or one that is too busy, the outcome of the first attempt is still unknown.
-The id then stays the same until a coordinator has decided.
+The id then stays the same until a coordinator has decided. With `Attempts`, it always stays the same.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from msgspec import structs
 
 from weft.api.client.call import ApiCall, as_request, parse
 from weft.api.client.flow import Flow, Mint, Pause, Send, now
 from weft.api.client.interfaces import Request, Response
-from weft.api.coordinators import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.api.coordinators import COORDINATORS_HEADER, POSITION_HEADER, ROLE_HEADER, CoordinatorRole
 from weft.config import is_base_url
 from weft.model.constants import REQUEST_MS_MAX
+from weft.model.decoding import decode_count
 from weft.model.errors import (
     Disconnected,
     LayerFailed,
+    NoLayer,
     NotAvailableYet,
     NotTheWriter,
     TimedOut,
@@ -45,16 +49,36 @@ _UNDECIDED = (*_LOST, Unreachable, Unavailable, LayerFailed)
 """This attempt was not processed, so the outcome of an earlier one is still unknown."""
 
 
-def perform[T](call: ApiCall[T], deadline_s: float) -> Flow[T]:
+@dataclass
+class Attempts:
+    """All attempts at one change that must not happen twice, over any number of calls.
+
+    They share one id, even after a refusal, because an unanswered attempt may still be on its way. Once there is such
+    an attempt, `seen_position` must stay as it is too.
+    """
+
+    request_id: str = ""
+    seen_position: int = 0
+    may_have_happened: bool = False
+
+
+def perform[T](
+    call: ApiCall[T],
+    deadline_s: float,
+    attempts: Attempts | None = None,
+    on_position: Callable[[int], None] | None = None,
+) -> Flow[T]:
     """Perform the call and retry temporary failures until `deadline_s` on the flow's clock.
 
     When a follower names the writer, the request goes there at once, under the same id. If that coordinator is gone, or
-    is a follower too by then, the next one is asked after a pause.
+    is a follower too by then, the next one is asked after a pause. `on_position` gets each response's log position.
 
     Raises the exception class of the coordinator's error code, or a transport error: Unreachable, Disconnected,
     TimedOut. If one of several coordinators has blamed the journal, that is raised instead of another one's silence.
     """
-    request_id = yield Mint()
+    request_id = (attempts and attempts.request_id) or (yield Mint())
+    if attempts is not None:
+        attempts.request_id = request_id
     pause_s, longest_s = _PAUSE_FIRST_S, _PAUSE_LONGEST_S
     asked: set[str] = set()
     at: str | None = None
@@ -70,8 +94,13 @@ def perform[T](call: ApiCall[T], deadline_s: float) -> Flow[T]:
             if timeout_s <= 0:
                 raise TimedOut(f"timed out before {call.route.method} {call.route.path} could be sent")
             response = yield from _send(as_request(call, request_id, at), timeout_s, deadline_s)
+            if on_position is not None and (position := decode_count(response.headers.get(POSITION_HEADER, ""))):
+                on_position(position)
             return parse(call, response)
         except WeftError as error:
+            # After a fork, a committed request is answered with `NoLayer`.
+            if attempts is not None and (_may_have_happened(error) or isinstance(error, NoLayer)):
+                attempts.may_have_happened = True
             if response is not None and isinstance(error, Unavailable) and error.facts.get("reason") == "journal":
                 cause = error if response.headers.get(COORDINATORS_HEADER) else None
             left_s = deadline_s - (yield from now())
@@ -86,7 +115,7 @@ def perform[T](call: ApiCall[T], deadline_s: float) -> Flow[T]:
                     raise cause from None
                 raise
             is_undecided = _may_have_happened(error) or (is_undecided and isinstance(error, _UNDECIDED))
-            if not is_undecided:
+            if not is_undecided and attempts is None:
                 request_id = yield Mint()
         yield Pause(pause_s)
         pause_s = min(2 * pause_s, longest_s)

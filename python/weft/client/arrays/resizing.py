@@ -14,6 +14,7 @@ import numpy as np
 
 from weft.api.array_rows import ClearedBody, RepairBody, ResizeBody, Resized
 from weft.api.client.flow import Flow
+from weft.api.client.retry import Attempts
 from weft.api.regions import RegionInfo
 from weft.client.arrays.assigned_value import broadcast_value
 from weft.client.arrays.copying import write_selection
@@ -80,7 +81,10 @@ class Resizer:
     def _resize(self, rows: int, *, appends: bool) -> Resized:
         key, row_bytes = self._link.key, self._elements.row_bytes
         body = ResizeBody(region_id=key.region_id, row_bytes=row_bytes, rows=rows, appends=appends)
-        return self._ask(partial(self._link.session.coordinator.resize_array, key.name, body), rows * row_bytes)
+        coordinator = self._link.session.coordinator
+        if not coordinator.seen_position:
+            self._link.refresh()  # This tells a log position, and the rows need a grant anyway.
+        return self._ask(partial(coordinator.resize_array, key.name, body, Attempts()), rows * row_bytes)
 
     def _ask[T](self, request: Callable[[], Flow[T]], new_bytes: int) -> T:
         """Repeat a request until the array has the memory for it. A refused one has changed no row."""

@@ -112,6 +112,8 @@ class _Block:
             if submitted.is_named and (answer := self._answers.get(cause) or self._repeats.find(cause)) is not None:
                 return answer
             self._check_sender(request, command)
+            if submitted.is_named:
+                self._repeats.refuse_if_forgotten(command, self._state.marks.position)
             events = decide(self._draft, command, self._context(request, submitted.actor))
             for event in events:
                 self._check_members(event)

@@ -36,7 +36,12 @@ class ArrayRowHandlers:
         name, body = parse_region_name(call.path["name"]), call.body
         await self._lapsed.release(name)
         command = ResizeArray(
-            name=name, region_id=body.region_id, row_bytes=body.row_bytes, rows=body.rows, appends=body.appends
+            name=name,
+            region_id=body.region_id,
+            row_bytes=body.row_bytes,
+            rows=body.rows,
+            appends=body.appends,
+            seen_position=body.seen_position,
         )
         try:
             answer = await self._writer.submit(command, call.cause)

@@ -88,6 +88,7 @@ class BatchDecider:
         )
         sequence = state.publishers.get(PUBLISHER) or 0
         drafted = Drafted(draft, [], [], [])
+        decided: dict[str, tuple[Event, ...]] = {}
         for index, pending in enumerate(waiting):
             if len(drafted.entries) >= BATCH_EVENTS_MAX:
                 drafted.left.extend(waiting[index:])
@@ -96,10 +97,16 @@ class BatchDecider:
             if pending.named and (answer := self._repeats.find(pending.cause)) is not None:
                 pending.answer(answer)
                 continue
+            # A command whose caller has timed out may be put back into the queue, where it meets its repeat.
+            if pending.cause in decided:
+                drafted.outcomes.append((pending, decided[pending.cause]))
+                continue
             moment = DecisionContext(
                 now_ms=now_ms, rng=self._random.draw(RNG_BYTES), silent=silent, actor=pending.actor
             )
             try:
+                if pending.named:
+                    self._repeats.refuse_if_forgotten(pending.command, state.marks.position)
                 events = decide(draft, pending.command, moment)
             except WeftError as error:
                 drafted.outcomes.append((pending, error))
@@ -116,6 +123,8 @@ class BatchDecider:
                 sequence += 1
                 drafted.entries.append(Entry(sequence=sequence, cause=pending.cause, event=event, actor=pending.actor))
             drafted.outcomes.append((pending, events))
+            if pending.named:
+                decided[pending.cause] = events
         return drafted
 
     def seal(self, state: State, drafted: Drafted, encode: Callable[[Batch], SealedBatch]) -> SealedBatch:

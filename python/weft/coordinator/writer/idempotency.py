@@ -5,9 +5,9 @@ and a digest of the command, so an id that is reused for a different command is 
 the log, so the answers are known again after a restart: if a request was committed and never answered, the next process
 answers its repeat.
 
-Known weakness: a caller that repeats its request after the answer was forgotten is refused like any new caller (for
-example because the node it registered exists already). An append is not refused: it takes its rows again, and the
-first ones stay zero.
+Known weakness: a caller that repeats its request after the answer was forgotten is treated like any new caller (and
+refused, for example, because the node it registered exists already). That would do harm to an array's length, so a
+`ResizeArray` names a log position from before its first attempt, and is refused if a later answer may be forgotten.
 """
 
 from collections import OrderedDict
@@ -17,8 +17,9 @@ from msgspec import structs
 
 from weft.ledger.journal.repeated_requests import MARK, find_answers
 from weft.model.batch import Batch
-from weft.model.commands import Command, PlanRegion, RequestReceipt
+from weft.model.commands import Command, PlanRegion, RequestReceipt, ResizeArray
 from weft.model.digest_encoding import canonical_bytes, log_digest
+from weft.model.errors import AnswerForgotten
 from weft.model.events import Event
 from weft.model.ids import Cause, Position
 
@@ -49,25 +50,47 @@ def _as_requested(command: Command) -> Command:
 
 
 class RepeatWindow:
-    """The answers of the last `count_max` named requests, oldest first."""
+    """The answers of the last `count_max` named requests in the log, and of as many that had no events.
+
+    Those without events displace none of the others. So a window that has forgotten an answer of the log stays full,
+    also when it is rebuilt from a snapshot or the log.
+    """
 
     def __init__(self, count_max: int) -> None:
-        self._answers: OrderedDict[str, CommandResult] = OrderedDict()
+        self._logged: OrderedDict[str, CommandResult] = OrderedDict()
+        self._unlogged: OrderedDict[str, CommandResult] = OrderedDict()
         self._count_max = count_max
 
     def find(self, cause: str) -> CommandResult | None:
         """The answer that a cause got, if it is remembered."""
-        return self._answers.get(cause)
+        return self._logged.get(cause) or self._unlogged.get(cause)
 
-    def items(self) -> list[tuple[str, CommandResult]]:
-        """All remembered causes with their answers, oldest first."""
-        return list(self._answers.items())
+    def refuse_if_forgotten(self, command: Command, position: Position) -> None:
+        """Raise `AnswerForgotten` if a named command that `find` does not know may be a harmful repeat.
+
+        The log ends at `position`. A caller that has seen a later one saw another log, as before a restore.
+        """
+        if not isinstance(command, ResizeArray):
+            return
+        is_full = len(self._logged) >= self._count_max
+        complete_after = next(iter(self._logged.values())).position if is_full else 0
+        if not complete_after <= command.seen_position <= position:
+            raise AnswerForgotten(
+                f"the coordinator cannot tell whether it has done this since log position {command.seen_position}; "
+                f"if no earlier attempt can have arrived, send it again with seen_position {position}",
+                position=position,
+            )
+
+    def logged(self) -> list[tuple[str, CommandResult]]:
+        """The remembered causes that are in the log, with their answers, oldest first."""
+        return list(self._logged.items())
 
     def remember(self, cause: str, answer: CommandResult) -> None:
-        """Remember an answer, and forget the oldest if there are too many."""
-        self._answers[cause] = answer
-        if len(self._answers) > self._count_max:
-            self._answers.popitem(last=False)
+        """Remember an answer, and forget the oldest of its kind if there are too many."""
+        answers = self._logged if answer.events else self._unlogged
+        answers[cause] = answer
+        if len(answers) > self._count_max:
+            answers.popitem(last=False)
 
     def remember_batch(self, batch: Batch) -> None:
         """Remember the answers of the named requests in a batch that was read from the log."""

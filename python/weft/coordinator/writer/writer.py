@@ -112,8 +112,8 @@ class Writer:
         """The remembered answers of named requests that are in the log, for a snapshot."""
         return [
             Answered(cause=cause, position=answer.position, events=answer.events)
-            for cause, answer in self.repeats.items()
-            if answer.events and answer.position <= self.state.marks.position
+            for cause, answer in self.repeats.logged()
+            if answer.position <= self.state.marks.position
         ]
 
     def ship_with(self, shipping: Shipping) -> None:

@@ -62,11 +62,15 @@ def decide_resize_array(view: View, command: ResizeArray, context: DecisionConte
     region, array = changeable_array(view, name, command.region_id, command.row_bytes)
     rows = array.rows + command.rows if command.appends else command.rows
     size_bytes = _checked_size(name, array, rows, command.row_bytes)
+    history, region_id = region.rows or NO_HISTORY, region.region_id
     if rows == array.rows:
-        return ()
+        # Only an answer in the log keeps a delayed attempt of this resize from removing later rows.
+        kept = ArrayGrown(
+            region_id=region_id, first_row=rows, rows=rows, size_bytes=size_bytes, cut_count=history.cut_count
+        )
+        return () if command.appends else (kept,)
     if region.first_byte_in(region.lost_extents) < region.size_bytes:
         raise RegionNotReady(f"array {name!r} has lost rows; call repair() first", region=name, state="damaged")
-    history, region_id = region.rows or NO_HISTORY, region.region_id
     if rows < array.rows:
         refuse_if_pending(region)
         uncleared_rows = max(array.rows, history.uncleared_rows)

@@ -12,7 +12,10 @@ from weft.model.batch import Batch
 from weft.model.events import Event
 
 REPEAT_WINDOW_COUNT: Final = 8_192
-"""Answers remembered for repeated requests: minutes' worth, but only seconds' while many workers append."""
+"""Answers remembered for repeated requests: minutes' worth, but only seconds' while many workers append.
+
+A window with fewer answers counts as one that has forgotten none, so a greater number needs a migration of snapshots.
+"""
 
 MARK: Final = "~"
 """Separates the id of a named request from the digest of its command. Other causes do not contain it."""

@@ -10,7 +10,7 @@
     │   │                            RegionSealed · RegionNotSealed · RegionInUse · AttachmentConflict
     │   │                            CapacityExceeded (ArrayTooLarge) · NotYet · PositionAhead · ObjectConflict
     │   │                            BeatReplayed · NodeBanned · RotationRefused · ObjectReplaced
-    │   │                            ObjectBeingDeleted · ReceiptPending · NoSnapshots
+    │   │                            ObjectBeingDeleted · ReceiptPending · NoSnapshots · AnswerForgotten
     │   ├── Gone                     WorkerReset · PositionCompacted
     │   ├── Invalid                  MalformedJson · InvalidField · BadAddress · BodyTooLarge · MethodNotAllowed
     │   │                            HeadTooLarge · UnsupportedMedia · BadHex · BadArgument (a ValueError too)
@@ -25,7 +25,7 @@
     ├── Failed                       a machine, a disk or a deadline failed
     │   ├── Unavailable (NotTheWriter) · LenderSilent · CloudProfileOff · Internal · PoolUnavailable
     │   ├── AdmissionRejected · QueueFullDropped
-    │   ├── NodeUnavailable · NotReached
+    │   ├── NodeUnavailable · NotReached · OutcomeUnknown
     │   ├── Busy · ShuttingDown · NoMemory · PeerInternal
     │   ├── TimedOut · Disconnected · Unreachable · Cancelled · Closed
     │   ├── StillExported            (a BufferError too)

@@ -103,6 +103,10 @@ class PositionAhead(Conflict, code="POSITION_AHEAD"):
     """The requested position is past the end of this log, so it belongs to another log. Facts: from, position."""
 
 
+class AnswerForgotten(Conflict, code="ANSWER_FORGOTTEN"):
+    """The request's `seen_position` is too old to tell whether it is a repeat, so it was refused. Facts: position."""
+
+
 class WorkerReset(Gone, code="WORKER_RESET"):
     """The node that ran the inference job failed, so the job was lost. Facts: placement_id, node_id."""
 
@@ -117,6 +121,10 @@ class Unavailable(Failed, code="UNAVAILABLE", temporary=True):
 
 class NotTheWriter(Unavailable, code="NOT_THE_WRITER"):
     """This coordinator is a follower, not the leader (the writer). Facts: writer, its address or an empty string."""
+
+
+class OutcomeUnknown(Failed, code="outcome_unknown"):
+    """The answer to an append or resize was lost, and is no longer remembered. Facts: region."""
 
 
 class LenderSilent(Failed, code="LENDER_SILENT", temporary=True):
