@@ -80,5 +80,13 @@ def test_invalid_snapshot_bytes_are_refused(body: bytes) -> None:
 
 
 def test_snapshot_has_every_table() -> None:
-    derived = {"claim_numbers", "free_memory", "marks", "name_counts", "receipt_marks", "region_ids"}
+    derived = {
+        "attributes_footprint",
+        "claim_numbers",
+        "free_memory",
+        "marks",
+        "name_counts",
+        "receipt_marks",
+        "region_ids",
+    }
     assert set(State.__slots__) - derived <= set(Snapshot.__struct_fields__)

@@ -47,6 +47,7 @@ LIMITS = {
     "Extents of an array": "weft.ledger.core.array_memory:_EXTENTS_MAX",
     "Ranges of [lost rows]": "weft.model.array_rows:LOST_RANGES_MAX",
     "[Attributes]": "weft.model.array_attributes:ATTRIBUTES_BYTES_MAX",
+    "Attributes of all arrays": "weft.model.array_attributes:CLUSTER_ATTRIBUTES_BYTES_MAX",
     "Nesting of an attribute": "weft.model.array_attributes:ATTRIBUTE_NESTING_MAX",
     "Integer in an attribute": "weft.model.array_attributes:_DIGITS_MAX",
     "Model index": "weft.client.formats.location:METADATA_BYTES_MAX",

@@ -14,6 +14,10 @@ AttributeTexts = tuple[tuple[str, str], ...]
 
 ATTRIBUTES_BYTES_MAX: Final = 64 << 10
 """The names and texts of one array together, in UTF-8. Every coordinator keeps them in memory."""
+CLUSTER_ATTRIBUTES_BYTES_MAX: Final = 256 << 20
+"""The `attributes_footprint` of all arrays together."""
+ATTRIBUTE_OVERHEAD_BYTES: Final = 160
+"""About what a pair of strings takes in memory besides its text."""
 ATTRIBUTE_NESTING_MAX: Final = 32
 TOO_LARGE: Final = "the attributes of an array can have at most 64 KiB in all; store large values in an array"
 TOO_DEEP: Final = f"an attribute can be nested at most {ATTRIBUTE_NESTING_MAX} levels deep; flatten it"
@@ -24,6 +28,11 @@ _DIGITS_MAX: Final = 640
 def attributes_bytes(attributes: Iterable[tuple[str, str]]) -> int:
     """The size that counts towards `ATTRIBUTES_BYTES_MAX`."""
     return sum(len(name.encode()) + len(text.encode()) for name, text in attributes)
+
+
+def attributes_footprint(attributes: AttributeTexts) -> int:
+    """The size that counts towards `CLUSTER_ATTRIBUTES_BYTES_MAX`."""
+    return attributes_bytes(attributes) + len(attributes) * ATTRIBUTE_OVERHEAD_BYTES
 
 
 def decode_attribute(text: str) -> object:

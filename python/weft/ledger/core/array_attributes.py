@@ -7,9 +7,11 @@ from weft.ledger.core.region import existing_region
 from weft.ledger.core.state import Draft, View
 from weft.model.array_attributes import (
     ATTRIBUTES_BYTES_MAX,
+    CLUSTER_ATTRIBUTES_BYTES_MAX,
     TOO_LARGE,
     AttributeTexts,
     attributes_bytes,
+    attributes_footprint,
     decode_attribute,
 )
 from weft.model.commands import ChangeAttributes
@@ -17,6 +19,7 @@ from weft.model.errors import InvalidField, RegionNotFound, RegionSealed
 from weft.model.events import AttributesChanged, Event
 from weft.model.ids import RegionId, RegionName
 from weft.model.region import Region, RegionState
+from weft.model.sizes import format_size
 
 
 def array_with_id(view: View, name: RegionName, region_id: RegionId) -> Region:
@@ -42,6 +45,13 @@ def decide_change_attributes(view: View, command: ChangeAttributes, _context: De
     changed = _changed(region.attributes, event)
     if attributes_bytes(changed) > ATTRIBUTES_BYTES_MAX:
         raise InvalidField(TOO_LARGE, field="values")
+    added_bytes = attributes_footprint(changed) - attributes_footprint(region.attributes)
+    if added_bytes > 0 and view.attributes_footprint + added_bytes > CLUSTER_ATTRIBUTES_BYTES_MAX:
+        raise InvalidField(
+            f"the attributes of all arrays together can have at most {format_size(CLUSTER_ATTRIBUTES_BYTES_MAX)}; "
+            "delete attributes or arrays, or store large values in an array",
+            field="values",
+        )
     for name, text in event.values:
         try:
             decode_attribute(text)
@@ -54,6 +64,7 @@ def apply_attributes_changed(draft: Draft, event: AttributesChanged) -> None:
     region = draft.regions.get(event.region_id)
     assert region is not None, "only an existing array has attributes"
     attributes = _changed(region.attributes, event)
+    draft.attributes_footprint += attributes_footprint(attributes) - attributes_footprint(region.attributes)
     draft.regions.put(region.region_id, msgspec.structs.replace(region, attributes=attributes))
 
 

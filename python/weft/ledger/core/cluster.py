@@ -124,6 +124,7 @@ def apply_cluster_destroyed(draft: Draft, event: ClusterDestroyed) -> None:  # n
     draft.nodes.clear()
     draft.endpoints.clear()
     draft.regions.clear()
+    draft.attributes_footprint = 0
     draft.region_ids.clear()
     draft.attachments.clear()
     draft.objects.clear()

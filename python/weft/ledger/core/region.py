@@ -19,6 +19,7 @@ from weft.ledger.core.region_placement import Capacity, as_small, check_space, p
 from weft.ledger.core.replica_count import count_machines, machine_of
 from weft.ledger.core.silent_nodes import is_offline
 from weft.ledger.core.state import Draft, View, by_free_memory
+from weft.model.array_attributes import attributes_footprint
 from weft.model.attachment import Attachment, Closing, Mode
 from weft.model.commands import (
     ConfirmRegion,
@@ -400,6 +401,7 @@ def apply_region_removed(draft: Draft, event: RegionRemoved) -> None:
     release_holdings(draft, region)
     draft.region_ids.remove(region.name)
     draft.regions.remove(region.region_id)
+    draft.attributes_footprint -= attributes_footprint(region.attributes)
 
 
 def _row(draft: Draft, event: _RegionEvent) -> Region:

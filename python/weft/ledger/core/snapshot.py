@@ -16,6 +16,7 @@ import msgspec
 from weft.ledger.core.receipt import marks_of
 from weft.ledger.core.state import Ledger, Marks, Rows, State, TermBegin, TermGenerations, state_digest
 from weft.model.access import MachineRecord
+from weft.model.array_attributes import attributes_footprint
 from weft.model.attachment import Attachment
 from weft.model.cache import CacheName, CacheRecord
 from weft.model.cluster import Cluster
@@ -100,7 +101,7 @@ def capture(state: State) -> State:
     _copy(state.caches, held.caches)
     _copy(state.machines, held.machines)
     _copy(state.ranges, held.ranges)
-    held.range_serial = state.range_serial
+    held.range_serial, held.attributes_footprint = state.range_serial, state.attributes_footprint
     _copy(state.name_counts, held.name_counts)
     _copy(state.holdings, held.holdings)
     _copy(state.publishers, held.publishers)
@@ -155,6 +156,7 @@ def restore(snapshot: Snapshot) -> State:
     state.regions.rows.update(snapshot.regions)
     state.region_ids.rows.update((region.name, region_id) for region_id, region in snapshot.regions)
     state.region_ids.rows.update((region.alias, region_id) for region_id, region in snapshot.regions if region.alias)
+    state.attributes_footprint = sum(attributes_footprint(region.attributes) for _, region in snapshot.regions)
     state.attachments.rows.update(snapshot.attachments)
     state.objects.rows.update(snapshot.objects)
     state.caches.rows.update(snapshot.caches)

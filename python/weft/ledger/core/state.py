@@ -10,7 +10,8 @@ name, `holdings` lists the regions that each running node holds, `free_memory` o
 `claim_numbers` finds a workload's receipt. They are not part of the state's digest, and neither are `receipt_marks`,
 which follow from the receipts. Neither is `terms`, which says where the last terms began: a state restored from an
 older version's snapshot knows fewer of them, and is still equal. `generations` follows from the terms. `key_serial`
-numbers the secret that signed the last signed batch, and is not in the digest either.
+numbers the secret that signed the last signed batch, and is not in the digest either. Nor is `attributes_footprint`,
+a sum over the regions.
 """
 
 from collections.abc import Iterator
@@ -210,6 +211,7 @@ class State:
 
     __slots__ = (
         "attachments",
+        "attributes_footprint",
         "caches",
         "claim_numbers",
         "claims",
@@ -252,6 +254,7 @@ class State:
         self.caches = Rows[CacheName, CacheRecord]()
         self.ranges = Rows[RangeId, Range]()
         self.range_serial = 0
+        self.attributes_footprint = 0
         self.machines = Rows[NodeId, MachineRecord]()
         self.names = Rows[ObjectName, NamedObject]()
         self.name_counts = Rows[ObjectHash, int]()
@@ -288,6 +291,7 @@ class State:
         self.caches.take_in(draft.caches)
         self.ranges.take_in(draft.ranges)
         self.range_serial = draft.range_serial
+        self.attributes_footprint = draft.attributes_footprint
         self.machines.take_in(draft.machines)
         self.names.take_in(draft.names)
         self.name_counts.take_in(draft.name_counts)
@@ -310,6 +314,7 @@ class Draft:
 
     __slots__ = (
         "attachments",
+        "attributes_footprint",
         "base_generation",
         "base_marks",
         "begins_term",
@@ -363,6 +368,7 @@ class Draft:
         self.caches = Overlay(state.caches)
         self.ranges = Overlay(state.ranges)
         self.range_serial = state.range_serial
+        self.attributes_footprint = state.attributes_footprint
         self.machines = Overlay(state.machines)
         self.names = Overlay(state.names)
         self.name_counts = Overlay(state.name_counts)
