@@ -27,8 +27,12 @@ from weft.agent.objects.store import Store
 from weft.cli.demo.crew import Crew
 from weft.config.cluster_variables import OWN_SETTINGS
 from weft.ledger.core.replay import follow
+from weft.ledger.core.snapshot import restore
 from weft.ledger.core.state import State, state_digest
+from weft.ledger.journal.snapshot_store import SnapshotFolder
+from weft.ledger.publisher_key import PublisherKey
 from weft.model.batch import AUTHENTICATED_FORMAT
+from weft.model.keyring import Keyring
 from weft.model.object import CHUNK_BYTES
 from weft.runtime.http import HttpxHttp
 
@@ -92,6 +96,27 @@ def test_authenticated_journal_with_ranges_replays_to_the_same_state(tmp_path: P
         state.merge(follow(state, sealed))
     assert (state.marks.position, state_digest(state).hex()) == (before["position"], before["state_digest"])
     assert len(state.ranges) == 1
+
+
+@pytest.mark.parametrize("uses_snapshot", [False, True])
+def test_resized_and_repaired_arrays_replay_to_the_same_state(tmp_path: Path, uses_snapshot: bool) -> None:
+    extract(DATA / "3f7e9054.tar.xz", tmp_path)
+    before = json.loads((tmp_path / "answers.json").read_text())["/state"]
+    snapshots = SnapshotFolder(tmp_path / "coordinator" / "snapshots", PublisherKey(Keyring((SECRET.encode(),))))
+    state = restore(snapshots.read(before["snapshot"])) if uses_snapshot else State()
+    assert ("deleted" in state.region_ids) == uses_snapshot
+    for sealed in asyncio.run(read_log(tmp_path / "coordinator"))[state.marks.position :]:
+        state.merge(follow(state, sealed))
+    assert (state.marks.position, state_digest(state).hex()) == (before["position"], before["state_digest"])
+    arrays = {region.alias or region.name: region for region in state.regions.values()}
+    assert {name: (one.array.rows, dict(one.attributes)) for name, one in arrays.items()} == {
+        "grown": (1210, {"axes": '["step","feature"]'}),
+        "shrunk": (7, {}),
+        "repaired": (1000, {"unit": '"m"'}),
+        "small": (3, {"unit": '"s"', "fill": "NaN"}),
+    }
+    assert arrays["repaired"].rows.lost == ((714, 953),)
+    assert [arrays[name].reserved_bytes for name in ("grown", "shrunk", "small")] == [12 << 20, 2 << 20, 8 << 10]
 
 
 def test_files_saved_by_02248c6c_load(pool: Pool, tmp_path: Path) -> None:
