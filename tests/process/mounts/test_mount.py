@@ -129,6 +129,18 @@ def test_array_is_a_npy_file(nodes: ObjectCluster, folder: Path) -> None:
     array.delete()
 
 
+def test_resized_array_is_read_with_its_new_length(nodes: ObjectCluster, folder: Path) -> None:
+    array, file = nodes.cluster.array("growing", 1, "u1"), folder / "regions/growing"
+    for length in (5_000, 9_000, 100, 20_000):
+        file.stat()  # The kernel caches the size.
+        array.unseal().resize(length)
+        array[:] = np.frombuffer(CONTENT[:length], "u1")
+        array.seal()
+        assert file.read_bytes()[4096:] == CONTENT[:length]
+        wait_until(lambda: not array.region.info.attachments)
+    array.delete()
+
+
 def test_region_is_written_in_place_at_any_offset(nodes: ObjectCluster, folder: Path) -> None:
     region = nodes.cluster.region("raw", size=8 * MIB).wait_ready()
     expected = bytearray(8 * MIB)

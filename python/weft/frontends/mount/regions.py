@@ -101,6 +101,8 @@ class RegionsFolder:
                     if writes and region.sealed:
                         return self._replace(region, truncates=truncates)
                     attached = self._attached[path] = _AttachedRegion(region)
+                if self._listed[1].get(path, attached.entry) != attached.entry:
+                    self._forget_list()  # The kernel looks the name up again, once.
             if writes and attached.mode == "read":
                 raise OSError(errno.EBUSY, "a program reads this sealed region", path)
             attached.users += 1
@@ -299,5 +301,6 @@ def _without_privilege_warning() -> Iterator[None]:
 
 def _entry(info: RegionInfo) -> Entry:
     made_ns = round(datetime.fromisoformat(info.created_at).timestamp() * 1000) * 1_000_000
-    identity = identity_of(info.region_id)
+    # A resized array is another file. Otherwise, the kernel would cut reads off at the size that it has cached.
+    identity = identity_of(info.region_id, info.size_bytes)
     return Entry(stat.S_IFREG | 0o644, info.size_bytes, made_ns, made_ns, made_ns, identity=identity)
