@@ -3,7 +3,7 @@
 import math
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import cycle, product
+from itertools import cycle
 from typing import Any, Final
 
 import numpy as np
@@ -60,11 +60,19 @@ def block_shape(shape: Shape, count: int, unit: Shape | None = None) -> Shape:
 def block_indices(shape: Shape, block: Shape, inner_axes: Sequence[int] = ()) -> Iterator[Index]:
     """The index of each block, in C order, except that `inner_axes` vary fastest."""
     if 0 in shape:
-        return  # `product` would list the starts on the other axes, which may be of any length.
-    order = sorted(range(len(shape)), key=lambda axis: axis in inner_axes)
-    for starts in product(*(range(0, shape[axis], block[axis]) for axis in order)):
-        by_axis = sorted(zip(order, starts, strict=True))
-        yield tuple(slice(start, min(start + block[axis], shape[axis])) for axis, start in by_axis)
+        return
+    # `itertools.product` would first list all starts on each axis, and a sparse source can have any length.
+    fastest_first = sorted(range(len(shape)), key=lambda axis: axis in inner_axes)[::-1]
+    starts = [0] * len(shape)
+    while True:
+        yield tuple(slice(start, min(start + step, end)) for start, step, end in zip(starts, block, shape, strict=True))
+        for axis in fastest_first:
+            starts[axis] += block[axis]
+            if starts[axis] < shape[axis]:
+                break
+            starts[axis] = 0
+        else:
+            return
 
 
 def shape_of(index: Index) -> Shape:

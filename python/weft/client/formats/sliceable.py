@@ -1,9 +1,10 @@
 """Reads anything with a shape, a dtype and slicing in blocks: arrays of NumPy, zarr, h5py, Dask, xarray and PyTorch."""
 
+import math
 import operator
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -22,6 +23,9 @@ from weft.client.formats.blocks import (
 from weft.client.formats.element_types import numpy_dtype, numpy_value
 from weft.model.errors import BadArgument
 
+_CHUNKS_MAX: Final = 1_024
+"""In one block. A library needs kilobytes for each chunk of a slice, however small the chunk is."""
+
 
 def sliceable_source(data: Any, target: np.dtype[Any] | None = None) -> BlockSource:
     """The blocks of `data`, which the caller casts to `target` if it is given. This reads the first block.
@@ -35,7 +39,10 @@ def sliceable_source(data: Any, target: np.dtype[Any] | None = None) -> BlockSou
     except TypeError:
         raise BadArgument(f"the data has the shape {data.shape}; compute its unknown lengths first") from None
     dtype = numpy_dtype(data.dtype)
-    lengths = block_shape(shape, block_count(dtype), _chunk_shape(data, shape))
+    chunk, count = _chunk_shape(data, shape), block_count(dtype)
+    if chunk is not None:
+        count = min(count, _CHUNKS_MAX * math.prod(max(1, min(pair)) for pair in zip(chunk, shape, strict=True)))
+    lengths = block_shape(shape, count, chunk)
     first = [_read(data, index) for index in islice(block_indices(shape, lengths), 1)]
     # A packed netCDF variable has the dtype of its stored integers, and its slices are floats.
     if first and not np.can_cast(first[0].dtype, dtype):
