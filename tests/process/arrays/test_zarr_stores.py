@@ -1,5 +1,6 @@
 """zarr and xarray read what Weft saves, and Weft loads what they write."""
 
+import shutil
 import sys
 import tracemalloc
 from collections.abc import Iterator
@@ -14,8 +15,8 @@ import zarr
 
 import weft
 from tests.process.conftest import Pool
-from weft.client.formats import blocks, zarr_folders, zarr_saving
-from weft.errors import BadArgument
+from weft.client.formats import blocks, sliceable, zarr_folders, zarr_saving
+from weft.errors import ArrayTooLarge, BadArgument
 
 pytestmark = [
     pytest.mark.process,
@@ -97,6 +98,72 @@ def test_variable_of_xarray_means_the_same_after_a_round_trip(
     xr.testing.assert_identical(found, wanted.drop_vars(coordinates))
 
 
+@both_formats
+@pytest.mark.parametrize(("dtype", "mark"), [("f4", np.array([2], "f4")), ("i2", np.array([2], "i2")), ("c8", 2)])
+def test_xarray_masks_the_fill_value_in_any_form(
+    pool: Pool, tmp_path: Path, zarr_format: int, dtype: str, mark: Any
+) -> None:
+    x = pool.cluster.array("x", data=np.arange(3).astype(dtype))
+    x.attrs.update(_FillValue=mark, _ARRAY_DIMENSIONS=["a"])
+    x.save(tmp_path / "a.zarr/t", zarr_format=zarr_format)
+    pool.cluster.load(tmp_path / "a.zarr").save(tmp_path / "b.zarr/t", zarr_format=5 - zarr_format)
+    for name in ("a.zarr", "b.zarr"):
+        np.testing.assert_array_equal(xr.open_zarr(tmp_path / name, chunks=None)["t"], [0, 1, np.nan])
+
+
+@pytest.mark.parametrize(
+    ("dtype", "mark"), [("i4", np.nan), ("f4", "none"), ("f4", 10**400)], ids=["nan", "str", "big"]
+)
+def test_fill_value_that_xarray_cannot_decode_is_left_out(pool: Pool, tmp_path: Path, dtype: str, mark: Any) -> None:
+    x = pool.cluster.array("x", 2, dtype)
+    x.attrs["_FillValue"] = mark
+    with pytest.warns(UserWarning, match="'_FillValue' is left out"):
+        x.save(tmp_path / "a.zarr/t")
+    assert xr.open_zarr(tmp_path / "a.zarr", chunks=None)["t"].values.tolist() == [0, 0]
+
+
+@both_formats
+def test_save_is_undone_if_a_group_cannot_be_consolidated(pool: Pool, folder: str, zarr_format: int) -> None:
+    store, old = f"{folder}/data.zarr", pool.cluster.array("old", data=GRID)
+    for name in ("inner/t", "other"):
+        old.save(f"{store}/{name}", zarr_format=zarr_format)
+    zarr.consolidate_metadata(f"{store}/inner")
+    files, metadata = fsspec.get_mapper(store), {2: "other/.zarray", 3: "other/zarr.json"}[zarr_format]
+    files[metadata] = files[metadata].replace(b'"zstd"', b'"unknown"').replace(b'"blosc"', b'"unknown"')
+    names = set(files)
+    for name in ("inner/t", "inner/new"):
+        with pytest.raises(BadArgument, match=r"consolidated metadata of .*data\.zarr cannot be renewed.*unknown"):
+            pool.cluster.array("x", 5).save(f"{store}/{name}")
+    assert set(files) == names
+    assert list(zarr.open_group(f"{store}/inner")) == ["t"]
+    for found in (zarr.open_group(store)["inner/t"], zarr.open_group(f"{store}/inner")["t"]):
+        np.testing.assert_array_equal(found, GRID)
+
+
+def test_save_through_a_link_renews_the_group_of_its_target(pool: Pool, tmp_path: Path) -> None:
+    pool.cluster.array("old", 3).save(tmp_path / "data.zarr/t")
+    (tmp_path / "latest.zarr").symlink_to("data.zarr/t")
+    pool.cluster.array("x", data=GRID).save(tmp_path / "latest.zarr")
+    np.testing.assert_array_equal(xr.open_zarr(tmp_path / "data.zarr", chunks=None)["t"], GRID)
+
+
+def test_unusable_paths_are_refused_with_their_cause(pool: Pool, tmp_path: Path) -> None:
+    x = pool.cluster.array("x", 3)
+    for name in ("zarr.json", ".zattrs/t", "a\\b"):
+        with pytest.raises(BadArgument, match="cannot have the name"):
+            x.save(tmp_path / "data.zarr" / name)
+    with pytest.raises(BadArgument, match=r"there is no folder .*absent; create it"):
+        x.save(tmp_path / "absent/a.zarr")
+    assert not list(tmp_path.iterdir())
+    x.save(tmp_path / "a.zarr")
+    with pytest.raises(BadArgument, match="load its folder"):
+        pool.cluster.load(tmp_path / "a.zarr/zarr.json")
+    archive = shutil.make_archive(str(tmp_path / "a"), "zip", tmp_path / "a.zarr")
+    with pytest.raises(BadArgument, match="zip://::ARCHIVE"):
+        pool.cluster.load(archive)
+    assert pool.cluster.load(f"zip://::{archive}", "unzipped").shape == (3,)
+
+
 @pytest.mark.parametrize("step", ["reading", "moving"])
 def test_failed_save_keeps_the_old_array(pool: Pool, folder: str, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     pool.cluster.array("old", data=GRID).save(f"{folder}/data.zarr/t")
@@ -136,6 +203,11 @@ def test_dtype_that_zarr_lacks_is_refused(pool: Pool, tmp_path: Path, zarr_forma
     assert not list(tmp_path.iterdir())
 
 
+def test_records_with_times_are_refused_in_format_2(pool: Pool, tmp_path: Path) -> None:
+    with pytest.raises(BadArgument, match=r"format 2 has no dtype.*\.npy"):
+        pool.cluster.array("x", 3, [("time", "M8[s]")]).save(tmp_path / "a.zarr", zarr_format=2)
+
+
 def test_damaged_store_is_refused(pool: Pool, tmp_path: Path) -> None:
     zarr.create_array(store := tmp_path / "a.zarr", data=GRID, chunks=(2, 50))
     for name, damage in (("c/3/0", b"junk"), ("zarr.json", b'{"node_type": "array"}'), ("zarr.json", b"[")):
@@ -162,6 +234,23 @@ def test_memory_is_bounded(pool: Pool, tmp_path: Path, monkeypatch: pytest.Monke
         assert tracemalloc.get_traced_memory()[1] < x.nbytes // 2
     finally:
         tracemalloc.stop()
+
+
+def test_sparse_store_beyond_the_pool_is_refused_in_bounded_memory(pool: Pool, tmp_path: Path) -> None:
+    zarr.create_array(tmp_path / "a.zarr", shape=(10**8,), dtype="f8", chunks=(100,))
+    tracemalloc.start()
+    try:
+        with pytest.raises(ArrayTooLarge):
+            pool.cluster.load(tmp_path / "a.zarr")
+        assert tracemalloc.get_traced_memory()[1] < 16 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_block_has_a_bounded_number_of_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sliceable, "_CHUNKS_MAX", 4)
+    source = sliceable.sliceable_source(zarr.create_array({}, data=np.arange(20), chunks=(2,)))
+    assert [len(block) for _, block in source.blocks()] == [8, 8, 4]
 
 
 def test_command_line_saves_and_loads(pool: Pool, tmp_path: Path) -> None:

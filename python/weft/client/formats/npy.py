@@ -52,6 +52,8 @@ def read_npz(file: BinaryIO) -> dict[str, BlockSource]:
         raise ValueError("the ZIP archive is truncated or damaged; copy it again") from None
     if any(member.flag_bits & _ENCRYPTED for member in archive.infolist()):
         raise ValueError("the ZIP archive is encrypted; extract it with its password")
+    if not {"zarr.json", ".zarray", ".zgroup"}.isdisjoint(archive.namelist()):
+        raise ValueError("it is a zarr store in a ZIP archive; extract it, or load the URL zip://::ARCHIVE")
     for name in archive.namelist():
         if name.endswith("data.pkl"):
             raise ValueError("it is a PyTorch checkpoint, which is a pickle; pass the result of torch.load to share()")

@@ -53,6 +53,8 @@ def format_of(source: Location) -> Format:
     for pattern, cause in _OTHER_BEGINNINGS.items():
         if re.match(pattern, beginning):
             raise UnsupportedFormatError(cause)
+    if name in ("zarr.json", ".zarray", ".zattrs", ".zgroup", ".zmetadata"):
+        raise UnsupportedFormatError("it is the metadata of a zarr store; load its folder")
     if name.endswith(".json") and not beginning.lstrip().startswith(b"["):
         return "index"
     causes = (cause for suffixes, cause in _OTHER_SUFFIXES.items() if name.endswith(suffixes))

@@ -3,7 +3,7 @@
 import re
 import secrets
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -41,6 +41,8 @@ def draft_in(folder: Location) -> Iterator[Location]:
     """A place for an array that is being written. It is one level down, so that no group takes it for a member."""
     scratch = folder.child(f".weft-{secrets.token_hex(8)}")
     if scratch.filesystem is None:
+        if not folder.exists():
+            raise ValueError(f"there is no folder {folder}; create it first")
         Path(scratch.path).mkdir()
     is_kept = False
     try:
@@ -54,8 +56,8 @@ def draft_in(folder: Location) -> Iterator[Location]:
                 _remove(scratch)
 
 
-def replace_array(draft: Location, target: Location) -> None:
-    """Move a draft to a target that `replaceable_array` accepts. After an error, the old array is back."""
+def replace_array(draft: Location, target: Location, finish: Callable[[], None]) -> None:
+    """Move a draft to a target that `replaceable_array` accepts, and `finish`. An error restores the old array."""
     old, has_old = draft.parent.child(_OLD), target.exists()
     if has_old and target.filesystem is not None:
         _copy(target, old)
@@ -65,9 +67,10 @@ def replace_array(draft: Location, target: Location) -> None:
         elif has_old:
             Path(target.path).rename(old.path)
         _move(draft, target)
+        finish()
     except BaseException:
         try:
-            _restore(old, target)
+            _restore(old, draft, target)
         except BaseException as error:
             raise _NotRestoredError(
                 f"it could be neither replaced nor restored ({redact(repr(error))}); any old array is in {old}"
@@ -75,9 +78,11 @@ def replace_array(draft: Location, target: Location) -> None:
         raise
 
 
-def _restore(old: Location, target: Location) -> None:
+def _restore(old: Location, draft: Location, target: Location) -> None:
     if target.filesystem is not None:
         _remove(target)
+    elif not draft.exists():
+        _move(target, draft)
     if old.exists():
         _move(old, target)
 

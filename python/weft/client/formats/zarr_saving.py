@@ -21,6 +21,7 @@ from weft.model.url_redaction import redact, redacted_errors
 _CHUNK_BYTES: Final = 4 << 20
 """A block has several, which zarr compresses in parallel."""
 _FILE_SUFFIXES: Final = (".npy", ".npz", ".safetensors")
+_RESERVED_NAMES: Final = ("zarr.json", ".zarray", ".zattrs", ".zgroup", ".zmetadata")
 
 _Groups = list[tuple[Location, Node | None]]
 """The groups around an array, innermost first. One without a node is yet to be created."""
@@ -47,16 +48,16 @@ def save_zarr(
     try:
         with redacted_errors():
             target = _normalized(target)
-            old, groups = replaceable_array(target), _enclosing_groups(target)
+            place, old, groups = target.resolved(), replaceable_array(target), _enclosing_groups(target)
+            _check_names(target, groups)
+            groups += _linked_groups(target, groups)
             zarr_format = _chosen_format(zarr_format, old, groups)
             arguments = zarr_arguments(attributes, dtype, len(shape), zarr_format, target.name if groups else None)
-            place = target.resolved()
             with draft_in(_nearest_folder(place, groups)) as draft:
                 _fill(_created(draft, shape, dtype, zarr_format, arguments), dtype, read, advance)
                 replaceable_array(target)  # Writing may have taken long.
                 _create_groups(groups, zarr_format)
-                replace_array(draft, place)
-            _consolidate(groups, zarr_format)
+                _publish(draft, place, groups, zarr_format)
     except WeftError:
         raise
     except (OSError, ValueError) as error:
@@ -89,6 +90,21 @@ def _enclosing_groups(target: Location) -> _Groups:
     return groups
 
 
+def _check_names(target: Location, groups: _Groups) -> None:
+    """The array and all groups but the outermost are members. zarr reads a backslash as a slash."""
+    for member in [target, *(folder for folder, _ in groups)][:-1]:
+        if member.name in _RESERVED_NAMES or "\\" in member.name:
+            raise ValueError(f"a member of a zarr group cannot have the name {member.name}; choose another")
+
+
+def _linked_groups(target: Location, known: _Groups) -> _Groups:
+    """The other groups that have the array as a member, if its path has a symbolic link."""
+    if (place := target.resolved()) == target:
+        return []
+    paths = {folder.resolved().path for folder, _ in known}
+    return [(folder, node) for folder, node in _enclosing_groups(place) if node and folder.path not in paths]
+
+
 def _chosen_format(wanted: int | None, old: Node | None, groups: _Groups) -> int:
     for folder, node in groups:
         if node is not None:
@@ -112,6 +128,8 @@ def _created(draft: Location, shape: Shape, dtype: np.dtype[Any], zarr_format: i
     if is_ml_type(dtype):
         raise ValueError(refusal)
     try:
+        if zarr_format == 2 and dtype.names is not None:
+            _ = np.empty(0, dtype).data  # Its compressors need a buffer, which records with times lack.
         array = import_zarr().create_array(
             store_at(draft),
             shape=shape,
@@ -146,13 +164,37 @@ def _create_groups(groups: _Groups, zarr_format: int) -> None:
             import_zarr().open_group(store_at(folder), mode="a", zarr_format=zarr_format)
 
 
-def _consolidate(groups: _Groups, zarr_format: int) -> None:
-    """Renew the consolidated metadata of each group that has it. A new store gets it too, as from xarray."""
+def _publish(draft: Location, place: Location, groups: _Groups, zarr_format: int) -> None:
+    """Move the array into place, and renew consolidated metadata. A new store gets that too, as from xarray.
+
+    Both succeed or neither does: readers would decode the new chunks with the old shape and dtype.
+    """
+    begun: list[Location] = []
+
+    def consolidate_all() -> None:
+        for folder, node in groups:
+            if folder == groups[-1][0] if node is None else node.is_consolidated:
+                begun.append(folder)
+                _consolidate(folder, zarr_format)
+
+    try:
+        replace_array(draft, place, consolidate_all)
+    except BaseException:
+        for folder in begun:
+            with suppress(ValueError):
+                _consolidate(folder, zarr_format)
+        raise
+
+
+def _consolidate(group: Location, zarr_format: int) -> None:
     zarr = import_zarr()
-    for folder, node in groups:
-        is_new_store = node is None and folder == groups[-1][0]
-        if is_new_store or (node is not None and node.is_consolidated):
-            with warnings.catch_warnings():
-                # It warns that format 3 does not specify this yet, and of each file that is not a member.
-                warnings.simplefilter("ignore", zarr.errors.ZarrUserWarning)
-                zarr.consolidate_metadata(store_at(folder), zarr_format=zarr_format)
+    try:
+        with warnings.catch_warnings():
+            # It warns that format 3 does not specify this yet, and of each file that is not a member.
+            warnings.simplefilter("ignore", zarr.errors.ZarrUserWarning)
+            zarr.consolidate_metadata(store_at(group), zarr_format=zarr_format)
+    except (KeyError, OSError, TypeError, ValueError) as error:
+        raise ValueError(
+            f"the consolidated metadata of {group} cannot be renewed ({type(error).__name__}: {error}); make that "
+            "group writable and all its members readable, or save elsewhere"
+        ) from error
