@@ -26,7 +26,8 @@ def broadcast_value(value: Any, dtype: np.dtype[Any], selection: Selection) -> N
         array = np.asarray(value)
     else:
         array = np.asarray(value, dtype)
-    shape = array.shape
+    if (shape := array.shape) == selection.shape:
+        return array
     if isinstance(value, list | tuple) and not selection.has_index_arrays and array.ndim > len(selection.shape):
         raise ValueError(f"a sequence of shape {shape} has more dimensions than the selection, {selection.shape}")
     while array.ndim > len(selection.shape) and array.shape[0] == 1:

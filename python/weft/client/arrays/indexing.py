@@ -69,6 +69,12 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
         row, use = _position(index, 0, shape[0]), LengthUse.FROM_END if index < 0 else LengthUse.NONE
         first = base + row * row_bytes
         return Selection(shape[1:], len(shape) == 1, False, first, [], row_bytes, range(row, row + 1), use)
+    if type(index) is slice and index.step is None and shape:
+        row_bytes, rows = itemsize * math.prod(shape[1:]), range(*index.indices(shape[0]))
+        first, use = base + rows.start * row_bytes if rows else base, _slice_use(index, shape[0])
+        return Selection((len(rows), *shape[1:]), False, False, first, [], len(rows) * row_bytes, rows, use)
+    if type(index) is np.ndarray and index.dtype == np.int64 and index.size and index.ndim and shape:
+        return _listed_rows(index, shape, itemsize, base)
     items = [_item(item) for item in (index if isinstance(index, tuple) else (index,))]
     is_scalar = len(items) == len(shape) and all(isinstance(item, int) for item in items)
     has_arrays = any(isinstance(item, np.ndarray) for item in items)
@@ -108,6 +114,15 @@ def leading_mask(index: object, shape: tuple[int, ...]) -> NDArray[np.bool_] | N
     if not isinstance(item, np.ndarray) or item.dtype.kind != "b" or not item.ndim:
         return None
     return np.asarray(item) if item.shape == shape[: item.ndim] else None
+
+
+def _listed_rows(index: NDArray[np.int64], shape: tuple[int, ...], itemsize: int, base: int) -> Selection:
+    """A batch of whole rows is the most common index array, and needs none of the general rules."""
+    row_bytes, lowest = itemsize * math.prod(shape[1:]), int(index.min())
+    for extreme in (lowest, int(index.max())):
+        _position(extreme, 0, shape[0])
+    rows, use = (index % shape[0], LengthUse.FROM_END) if lowest < 0 else (index, LengthUse.NONE)
+    return Selection(index.shape + shape[1:], False, True, base, [rows.reshape(-1) * row_bytes], row_bytes, rows, use)
 
 
 def _item(item: Any) -> Any:
@@ -165,7 +180,8 @@ def _rows(item: Any, shape: tuple[int, ...]) -> tuple[Positions, LengthUse]:
 
 
 def _slice_use(item: slice, length: int) -> LengthUse:
-    start, stop = (None if bound is None else operator.index(bound) for bound in (item.start, item.stop))
+    start = None if item.start is None else operator.index(item.start)
+    stop = None if item.stop is None else operator.index(item.stop)
     if (start or 0) < 0 or (stop or 0) < 0:
         return LengthUse.FROM_END
     if item.step is not None and operator.index(item.step) < 0:
