@@ -1,5 +1,6 @@
 """Arrays that are appended to and resized, and small ones."""
 
+import io
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -131,6 +132,27 @@ def test_append_writes_only_the_rows_that_a_concurrent_shrink_has_left(pool, oth
     monkeypatch.setattr(Resizer, "_publish", after_others)
     assert x.append([2, 3, 4]) == 1
     assert x[:].tolist() == [1, 2, 8, 9]
+
+
+@pytest.mark.parametrize("use", [list, np.sum, lambda x: x.save(io.BytesIO())])
+def test_deleted_array_is_not_taken_for_the_empty_one_that_it_was(pool, other, use):
+    x = pool.cluster.array("x", (0, 128), "i8")
+    other.array("x").append(numbered(0, 2))
+    other.array("x").delete()
+    with pytest.raises(errors.RegionNotFound):
+        use(x)
+    with pytest.raises(errors.RegionNotFound):
+        pool.cluster.array("copy", data=x)
+
+
+def test_shrink_during_a_save_is_named(pool, other, monkeypatch, tmp_path):
+    x, read = pool.cluster.array("x", data=numbered(0, 9)), weft.Array.read
+    monkeypatch.setattr(
+        weft.Array, "read", lambda *given, out: other.array("x").resize((2, 128)) or read(*given, out=out)
+    )
+    with pytest.raises(errors.RegionNotReady, match="was shrunk"):
+        x.save(tmp_path / "x.npy")
+    assert not (tmp_path / "x.npy").exists()
 
 
 def test_threads_append_whole_blocks(pool):

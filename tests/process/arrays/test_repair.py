@@ -41,6 +41,8 @@ def test_lost_rows_raise_until_they_are_rewritten(pool, lender, is_sealed):
         assert len(lost) > 1
         assert is_readable(x, np.flatnonzero(~is_lost))
         assert x.repair() == lost
+        if is_sealed:
+            assert (x.seal().repair(), x.region.sealed) == (lost, False)
         for handle in (stale, x):
             assert [is_readable(handle, row) for row in range(0, 1000, 7)] == (~is_lost[::7]).tolist()
             assert is_readable(handle, ~is_lost)

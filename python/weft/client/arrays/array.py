@@ -34,7 +34,7 @@ from weft.client.objects.file_target import write_all
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.model.array import ArrayDescription
-from weft.model.errors import BadArgument, PageUnavailable, RegionNotFound
+from weft.model.errors import BadArgument, PageUnavailable, RegionNotFound, RegionNotReady
 from weft.model.sizes import format_size
 
 
@@ -171,7 +171,7 @@ class Array(ArrayReductions, FixedAttributes):
         >>> np.load("counts.npy")
         array([1, 2, 3])
         """
-        shape = self.shape
+        shape = self._confirmed_shape()
         source = BlockSource(shape, self._dtype, partial(read_blocks, shape, self._dtype, self._read_into))
         with progress(f"saving {self.name}", source.nbytes) as advance:
             if zarr_format is None and not isinstance(file, str | os.PathLike) and hasattr(file, "write"):
@@ -194,6 +194,7 @@ class Array(ArrayReductions, FixedAttributes):
             ArrayTooLarge: The pool has no space for the rows.
             RegionSealed: The array is sealed.
             RegionNotReady: It has lost rows, and was not repaired.
+            OutcomeUnknown: The coordinator's answer was lost. The rows may have been added as zeros.
 
         >>> x = cluster.array("log", shape=(0, 2), dtype="i8")
         >>> x.append([[1, 2], [3, 4]]), x.append([[5, 6]]), x.shape
@@ -212,6 +213,7 @@ class Array(ArrayReductions, FixedAttributes):
             ArrayTooLarge: The pool has no space for the rows.
             RegionSealed: The array is sealed.
             RegionNotReady: It has lost rows, and was not repaired.
+            OutcomeUnknown: The coordinator's answer was lost.
 
         >>> x = cluster.array("counts", data=[1, 2, 3])
         >>> x.resize(2)
@@ -240,9 +242,9 @@ class Array(ArrayReductions, FixedAttributes):
         []
         """
         region = self.region
-        if region.info.lost_extents and region.state == "damaged":
-            if region.sealed:
-                region.unseal()
+        if region.state == "damaged" and region.sealed:
+            region.unseal()
+        if region.state == "damaged" and region.info.lost_extents:
             self._resizer.repair()
         elif region.info.is_unreachable:
             nodes = " and ".join(region.info.silent)
@@ -357,8 +359,15 @@ class Array(ArrayReductions, FixedAttributes):
         rows = "".join(f"<tr><th>{name}</th><td>{html.escape(str(fact))}</td></tr>" for name, fact in facts.items())
         return f"<table><caption>weft.Array {html.escape(self.name)}</caption>{rows}</table>"
 
+    def _confirmed_shape(self) -> tuple[int, ...]:
+        return self._elements.tracker.confirmed().shape if self.ndim else ()
+
     def _read_into(self, index: Index, into: NDArray[Any]) -> None:
-        self.read((*index, ...), out=into)
+        try:
+            self.read((*index, ...), out=into)
+        except BadArgument, IndexError:
+            message = f"{self.name!r} was shrunk while all its rows were being read; try again"
+            raise RegionNotReady(message, region=self.name, state="cut") from None
 
     def _numpy_save(self, file: Any) -> None:
         if not hasattr(file, "write"):

@@ -26,7 +26,7 @@ def compare_in_blocks(function: Callable[..., Any], operands: Sequence[Any], han
     largest = max(handles, key=lambda one: one.size, default=None)
     if largest is None or largest.size <= (count := block_count(largest.dtype)):
         return None
-    shape = largest.shape
+    shape = largest._confirmed_shape()  # noqa: SLF001
     if not all(isinstance(one, (handle, *_SCALARS)) or type(one) in (np.ndarray, list, tuple) for one in operands):
         return None
 

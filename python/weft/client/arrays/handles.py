@@ -75,6 +75,8 @@ def create_from_data(
 ) -> Array:
     """See `Cluster.array`."""
     target = None if dtype is None else numpy_dtype(dtype)
+    if isinstance(data, Array):
+        data._confirmed_shape()  # noqa: SLF001 - its `shape` hides that it was deleted.
     source = sliceable_source(data, target)
     element = source.dtype if target is None else target
     if element.shape or (shape is not None and tuple(np.atleast_1d(np.asarray(shape))) != source.shape):

@@ -4,6 +4,7 @@ Python's defaults are wrong for an array, without an error: with them, `x != 0` 
 """
 
 import inspect
+import math
 import operator
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator
@@ -122,6 +123,10 @@ class ArrayProtocols(ABC):
     def __getitem__(self, index: Any) -> Any: ...
 
     @abstractmethod
+    def _confirmed_shape(self) -> tuple[int, ...]:
+        """As `shape`, but this raises instead of returning one that may lack rows."""
+
+    @abstractmethod
     def _read_into(self, index: Index, into: NDArray[Any]) -> None: ...
 
     @abstractmethod
@@ -221,6 +226,8 @@ class ArrayProtocols(ABC):
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
 
     def _blocks(self) -> Iterator[NDArray[Any]]:
-        length = len(self)
-        rows = max(1, _ITERATED_BYTES * length // max(1, self.nbytes))
+        if not (shape := self._confirmed_shape()):
+            raise TypeError("iteration over a 0-d array")
+        length, row_bytes = shape[0], math.prod(shape[1:]) * self.dtype.itemsize
+        rows = max(1, _ITERATED_BYTES // max(1, row_bytes))
         return (self[first : min(length, first + rows)] for first in range(0, length, rows))

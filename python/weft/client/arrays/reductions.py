@@ -127,8 +127,8 @@ class ArrayReductions(ArrayProtocols):
     def _reduce(self, name: str, axis: Axes, out: Any, keepdims: bool, options: dict[str, Any], **known: Any) -> Any:
         count, given_dtype = block_count(self.dtype, computes=True), known.get("dtype")
         given_dtype = None if given_dtype is None else np.dtype(given_dtype)
+        shape = self._confirmed_shape()
         # NumPy would accumulate bfloat16 in its own 8 bits of precision.
-        shape = self.shape
         is_small = math.prod(shape) <= (1 if is_ml_float(self.dtype) else count)
         if is_small or options or out is not None or not is_supported(name, self.dtype, given_dtype):
             return getattr(self[...], name)(axis, out=out, keepdims=keepdims, **known, **options)

@@ -52,6 +52,10 @@ class RowTracker:
             return self.learn(*self._link.ask_length(waits_out=False))
         return self.known
 
+    def confirmed(self) -> Rows:
+        """The length for an operation on all rows. A sealed array needs neither the coordinator nor all replicas."""
+        return self.latest() if self.known.link.length else self.current()
+
     def refreshed(self) -> Rows:
         """As the coordinator has it."""
         return self.learn(self._link.refresh(), 0)
