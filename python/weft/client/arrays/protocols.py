@@ -122,9 +122,9 @@ class ArrayProtocols(ABC):
     @abstractmethod
     def __getitem__(self, index: Any) -> Any: ...
 
-    @abstractmethod
     def _confirmed_shape(self) -> tuple[int, ...]:
         """As `shape`, but this raises instead of returning one that may lack rows."""
+        return self.shape
 
     @abstractmethod
     def _read_into(self, index: Index, into: NDArray[Any]) -> None: ...
