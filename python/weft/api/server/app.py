@@ -20,7 +20,7 @@ from weft.api.server.asgi import HEAD_BYTES, IS_OWN_USER, ASGIApp, Receive, Scop
 from weft.api.server.auth import LOCALHOST, Gate, fingerprint
 from weft.api.server.connection import WATCH_SEND_MS_MAX
 from weft.api.server.cross_origin import CrossOriginGuard
-from weft.api.server.docs import PAGE
+from weft.api.server.docs import render_page
 from weft.api.server.held_bytes import SMALL_BYTES_MAX
 from weft.api.server.redaction import redact_json, redact_parts
 from weft.api.server.request import (
@@ -356,8 +356,11 @@ def _error_headers(error: WeftError) -> tuple[tuple[bytes, bytes], ...]:
 
 
 def _descriptions(service: Service) -> list[Bound]:
-    """The routes for the OpenAPI document and its page, and for `/`. They are static, so they need no token."""
-    page = Content(PAGE.encode(), HTML)
+    """The routes for the OpenAPI document, its page, `/` and `/ui/`. They are static, so they need no token."""
+
+    @cache
+    def page() -> Content:
+        return Content(render_page(service.routes).encode(), HTML)
 
     @cache
     def document() -> Content:
@@ -368,12 +371,13 @@ def _descriptions(service: Service) -> list[Bound]:
         return document()
 
     async def show_page(_: Call) -> Content:
-        return page
+        return page()
 
     return [
         Bound(_description("show_openapi", "/openapi.json"), show_document),
         Bound(_description("show_docs", "/docs"), show_page),
         Bound(_description("show_root", "/"), service.handlers.get("show_ui", show_page)),
+        Bound(_description("show_ui_folder", "/ui/"), service.handlers.get("show_ui", show_page)),
     ]
 
 
