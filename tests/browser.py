@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from harness.waiting import is_readable
+from harness.waiting import is_readable, wait_until
 
 DEADLINE_S = 30.0
 _NAMES = ("chromium", "chromium-browser", "google-chrome")
@@ -32,13 +32,19 @@ class BrowserPage:
         self.log_entries: list[str] = []
         target = self._call("Target.createTarget", url="about:blank")["targetId"]
         self._session = self._call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
-        for domain in ("Page", "Runtime", "Log"):
+        for domain in ("Page", "Runtime", "Log", "Network"):
             self._call(f"{domain}.enable")
 
     def open(self, url: str) -> None:
         """Open an address, and wait until its page is loaded."""
         self._call("Page.navigate", url=url)
         self.wait_for("location.protocol !== 'about:' && document.readyState === 'complete'")
+
+    def leave(self) -> None:
+        """Close the current page, and forget what it has logged."""
+        self._call("Page.navigate", url="about:blank")
+        self.wait_for("location.protocol === 'about:'")
+        self.log_entries.clear()
 
     def resize(self, width: int, height: int, *, dark: bool = False) -> None:
         """Set the size of the window, and dark or light as the system's colour scheme."""
@@ -71,9 +77,41 @@ class BrowserPage:
             for kind in ("keyDown", "keyUp"):
                 self._call("Input.dispatchKeyEvent", type=kind, **(key or {"text": letter, "key": letter}))
 
+    def click(self, selector: str) -> None:
+        """Wait for an element, and click it."""
+        element = f"document.querySelector({json.dumps(selector)})"
+        self.wait_for(f"{element} !== null && ({element}.click(), true)")
+
+    def text(self, selector: str) -> str:
+        """The text that an element shows; empty if it is missing or hidden."""
+        element = f"document.querySelector({json.dumps(selector)})"
+        return str(self.evaluate(f"{element}?.checkVisibility() ? {element}.innerText : ''"))
+
+    def wait_for_text(self, selector: str, part: str) -> str:
+        """Wait until an element shows this among its text, and return all of that."""
+        return wait_until(
+            lambda: text if part in (text := self.text(selector)) else "",
+            describe_failure=lambda: f"{selector} does not show {part!r}: {self.text('body')}",
+        )
+
+    @contextmanager
+    def blocking(self, pattern: str) -> Iterator[None]:
+        """Let the requests fail whose URLs match a pattern with asterisks."""
+        self._call("Network.setBlockedURLs", urls=[pattern])
+        try:
+            yield
+        finally:
+            self._call("Network.setBlockedURLs", urls=[])
+
+    def accept_any_certificate(self) -> None:
+        """Open HTTPS pages whose authority the browser does not know."""
+        self._call("Security.setIgnoreCertificateErrors", ignore=True)
+
     def save_screenshot(self, path: Path) -> None:
-        """Save what the window shows."""
-        path.write_bytes(base64.b64decode(self._call("Page.captureScreenshot", format="png")["data"]))
+        """Save the whole page, at the window's width."""
+        clip = self._call("Page.getLayoutMetrics")["cssContentSize"] | {"scale": 1}
+        picture = self._call("Page.captureScreenshot", format="png", clip=clip, captureBeyondViewport=True)
+        path.write_bytes(base64.b64decode(picture["data"]))
 
     def _call(self, method: str, **parameters: Any) -> dict[str, Any]:
         self._sent += 1
@@ -116,8 +154,10 @@ def open_browser() -> Iterator[BrowserPage]:
             [
                 # The browser reads commands from descriptor 3, and writes answers to 4.
                 *("bash", "-c", f'exec 3<&{to_browser} 4>&{from_browser} "$@"', "bash", program, "--headless=new"),
-                *("--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--hide-scrollbars"),
+                *("--disable-gpu", "--disable-quic", "--disable-dev-shm-usage", "--no-first-run", "--hide-scrollbars"),
                 *("--disable-background-networking", "--disable-component-update", "--disable-sync"),
+                # As root, it does not start with its sandbox.
+                *(["--no-sandbox"] if os.geteuid() == 0 else []),
                 # Through a proxy, it would reach its maker's servers without resolving their names.
                 "--no-proxy-server",
                 *("--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1", "--remote-debugging-pipe"),

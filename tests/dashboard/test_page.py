@@ -1,9 +1,6 @@
 """The page at /ui in a real browser, with a real coordinator."""
 
-import os
 import re
-from collections.abc import Iterator
-from pathlib import Path
 
 import httpx
 import pytest
@@ -11,7 +8,8 @@ import pytest
 import weft
 from harness.journal_servers import NatsServer
 from harness.ports import free_port
-from tests.browser import BrowserPage, open_browser
+from tests.browser import BrowserPage
+from tests.dashboard.pool import picture, rows
 from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 from weft.client import Client
@@ -24,18 +22,6 @@ pytestmark = pytest.mark.process
 TOKEN = "a token of the tests that is long enough".replace(" ", "-")
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 ROWS = "document.querySelectorAll('#machine-rows tr').length"
-
-
-@pytest.fixture(scope="module")
-def page() -> Iterator[BrowserPage]:
-    with open_browser() as made:
-        yield made
-
-
-def picture(page: BrowserPage, name: str) -> None:
-    """Save a screenshot if WEFT_PICTURES names a folder."""
-    if folder := os.environ.get("WEFT_PICTURES"):
-        page.save_screenshot(Path(folder) / f"{name}.png")
 
 
 def send_heartbeat(http: httpx.Client, node_id: str, reads: int) -> None:
@@ -84,19 +70,21 @@ def test_page_follows_cluster(page: BrowserPage) -> None:
                 http.post("/regions", json={"name": "scratch", "size_bytes": 1 << 30, "replicas": 1}).status_code == 201
             )
             page.wait_for(f"{ROWS} === 3")
-            page.wait_for("document.querySelectorAll('#region-rows tr').length === 1")
+            page.wait_for("document.querySelectorAll('#item-rows tr').length === 1")
             assert page.evaluate("document.getElementById('name').textContent") == MARKUP
             assert page.evaluate("document.querySelectorAll('img, b').length") == 0, "a name was interpreted as markup"
             assert page.evaluate("document.querySelector('#log li').textContent").endswith("region planned scratch")
             page.wait_for("document.getElementById('machine-rows').textContent.includes('CPU 75%')")
+            assert rows(page, "machine")["ada"]["Lent"][0] == "342 MiB of 4.0 GiB used, 3.7 GiB free"
+            assert "2.0 GiB" not in page.text("#machines"), "the host's RAM is not the pool's"
             picture(page, "live")
 
-            page.evaluate("document.querySelector('#region-rows button').click()")
+            page.evaluate("document.querySelector('#item-rows button').click()")
             page.wait_for("document.querySelectorAll('#part-rows tr').length === 3")
             assert page.evaluate("document.getElementById('detail-log').textContent").endswith("region planned scratch")
             picture(page, "region")
             page.evaluate("document.querySelector('#machine-rows button').click()")
-            page.wait_for("document.getElementById('detail-text').textContent.startsWith('Stores 1 extent, 342 MiB')")
+            page.wait_for("document.getElementById('detail-text').textContent.includes('stores 342 MiB')")
             page.evaluate("document.getElementById('close').click()")
 
             # With the keyboard alone: focus the search field and use it.
@@ -128,7 +116,7 @@ def test_page_shows_dtype_and_shape(page: BrowserPage, monkeypatch: pytest.Monke
             cluster.array("features", (1000, 8), "f4")
             page.resize(1100, 1000)
             page.open(f"{url}/ui#token={http_token(secret.encode())}")
-            page.wait_for("document.getElementById('region-rows').innerText.includes('float32[1000, 8]')")
+            page.wait_for("document.getElementById('item-rows').innerText.includes('float32[1000, 8]')")
             picture(page, "array")
 
 
@@ -145,10 +133,11 @@ def test_page_shows_a_job_in_place_of_its_regions_and_graphs_with_axes(page):
             client.tell_faults("run/sort/1", opened.attachment_id, job=job)
         page.resize(390, 844)
         page.open(f"{url}/ui#token={token}")
-        page.wait_for("document.getElementById('regions-count').textContent === '1 used by jobs'")
+        page.wait_for_text("#item-rows", "in use")
         cells = page.evaluate("[...document.querySelectorAll('#job-rows td span')].map((cell) => cell.textContent)")
         assert cells == [MARKUP, "1.0 GiB", "0 B", "0 B", "0 B", "50%"]
-        assert page.evaluate("document.querySelectorAll('#region-rows tr, img').length") == 0
+        assert [(name, row["Kind"]) for name, row in rows(page, "item").items()] == [("run/sort", ["job", ""])]
+        assert page.evaluate("document.querySelectorAll('img').length") == 0
         history = "{step_ms: 60000, faults_per_s: [0, 150, 300], bytes_per_s: [], held_bytes: [0]}"
         faults = "document.querySelectorAll('figure')[1]"
         labels, points = page.evaluate(

@@ -11,8 +11,8 @@ import pytest
 
 import weft
 from harness.waiting import wait_until
-from tests.browser import BrowserPage, open_browser
-from tests.dashboard.test_page import picture
+from tests.browser import BrowserPage
+from tests.dashboard.pool import picture
 from tests.terminal import Terminal
 from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
@@ -45,7 +45,7 @@ def check_page(page: BrowserPage) -> None:
     assert CAUSE in page.evaluate("document.getElementById('failed').innerText")
     assert "1 not online" in page.evaluate("document.getElementById('nodes').innerText")
     top = "document.querySelector('{}').getBoundingClientRect().top"
-    assert page.evaluate(f"{top.format('#region-rows')} < {top.format('#graphs')}")
+    assert page.evaluate(f"{top.format('#item-rows')} < {top.format('#graphs')}")
     assert page.evaluate("getComputedStyle(document.getElementById('shown')).opacity") == "1"
     picture(page, "trouble")
     page.resize(390, 1800)
@@ -58,9 +58,9 @@ def check_page(page: BrowserPage) -> None:
     assert page.log_entries == []
 
 
-def test_every_view_begins_with_a_killed_lender(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_view_begins_with_a_killed_lender(page: BrowserPage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WEFT_TRANSPORT", "tcp")  # Reads through shared memory are not traffic.
-    with Crew({"WEFT_SECRET": SECRET}, without=OWN_SETTINGS) as crew, open_browser() as page:
+    with Crew({"WEFT_SECRET": SECRET}, without=OWN_SETTINGS) as crew:
         url = start_coordinator(crew, {"ORCHESTRATORD_NODE_TIMEOUT_MS": "9000"})
         nodes = {name: start_node(crew, name, url, 64 << 20) for name in ("ada", "bob", "cyd")}
         settings = {COORDINATOR: url, "WEFT_SECRET": SECRET}

@@ -13,6 +13,8 @@ SCRIPTS: Final = (
     "elements",
     "formatting",
     "tables",
+    "pages",
+    "requests",
     "graphs",
     "cluster",
     "jobs",
@@ -22,6 +24,7 @@ SCRIPTS: Final = (
     "receipts",
     "panel",
     "overview",
+    "notice",
     "token",
     "connection",
 )

@@ -1,32 +1,58 @@
+// The totals, and the tables of coordinators, users and caches.
+const showTile = (id, figure, note, tone) => at(id).replaceChildren(figure, make("small", note, tone));
+
+const showObjects = (cluster, condition) => {
+  if (!cluster.objects) {
+    showTile("objects", "0", "none yet");
+    return;
+  }
+  const short = cluster.objects_short && `${count(cluster.objects_short)} under-replicated`;
+  showTile("objects", count(cluster.objects), listed([condition, short]), toneOf(condition));
+};
+
 const showCluster = (cluster) => {
-  say("name", cluster.name === null ? "Weft" : cluster.name);
-  document.title = `${cluster.troubles.length ? "trouble · " : ""}${cluster.name === null ? "no cluster yet" : cluster.name} · Weft`;
+  say("name", cluster.name ?? "Weft");
   say("about", `Weft ${cluster.version}, log position ${count(cluster.position)}`);
   const away = cluster.nodes - cluster.nodes_online;
-  at("nodes").replaceChildren(String(cluster.nodes), make("small", !cluster.nodes ? "none yet" : away ? `${away} not online` : "all online"));
-  at("memory").replaceChildren(size(cluster.held_bytes), make("small", `of ${size(cluster.lent_bytes)} lent`));
-  at("objects").replaceChildren(count(cluster.objects),
-    make("small", !cluster.objects ? "none yet" : cluster.objects_short ? `${cluster.objects_short} under-replicated` : "fully replicated"));
-  at("faults").replaceChildren(count(cluster.faults_per_s),
-    make("small", cluster.fault_us_mean ? `${count(cluster.fault_us_mean)} µs each` : "none so far"));
-  at("transfers").replaceChildren(count(cluster.transfers_per_s), make("small", `${size(cluster.bytes_per_s)}/s`));
+  const presence = away ? `${away} not online` : "all online";
+  showTile("nodes", String(cluster.nodes), cluster.nodes ? presence : "none yet");
+  showTile("memory", size(cluster.held_bytes), `of ${size(cluster.lent_bytes)} lent`);
+  showObjects(cluster, cluster.objects_condition ?? "unknown");
+  const faultTime = cluster.fault_us_mean ? `${count(cluster.fault_us_mean)} µs each` : "none so far";
+  showTile("faults", count(cluster.faults_per_s), faultTime);
+  showTile("transfers", count(cluster.transfers_per_s), `${size(cluster.bytes_per_s)}/s`);
 };
 
 const showCoordinators = (coordinators) => {
-  at("coordinators").hidden = false;
+  at("coordinators").hidden = !coordinators.length;
   fill(at("coordinator-rows"), coordinators, (one) => one.address, (one) => [
     { label: "Address", text: one.address },
-    { label: "Role", text: one.role, tone: ["writer", "follower"].includes(one.role) ? "good" : "bad" },
-    { label: "Machine", text: one.is_removed ? "removed" : one.nodes.join(", ") || "no node", more: one.key ? `key ${one.key}` : "" },
+    { label: "Role", text: one.role, tone: toneOf(one.role) },
+    {
+      label: "Machine",
+      text: one.is_removed ? "removed" : one.nodes.join(", ") || "no node",
+      more: one.key ? `key ${one.key}` : "",
+    },
   ]);
+};
+
+// The bar is the share of the user's quota, or without one, of what all users hold.
+const userMemoryCell = (user, totalBytes) => {
+  const hasQuota = Number.isInteger(user.quota_bytes);
+  return {
+    label: "Memory",
+    text: size(user.held_bytes) + (hasQuota ? ` of a quota of ${size(user.quota_bytes)}` : ""),
+    share: shareOf(user.held_bytes, hasQuota ? user.quota_bytes : totalBytes),
+  };
 };
 
 const showUsers = (users) => {
   at("users").hidden = !users.length;
-  const total = users.reduce((sum, one) => sum + one.held_bytes, 0);
+  const totalBytes = users.reduce((sum, one) => sum + one.held_bytes, 0);
   fill(at("user-rows"), users, (one) => one.user || "", (one) => [
     { label: "User", text: one.user || "not reported", more: one.hosts.length ? `on ${one.hosts.join(", ")}` : "" },
-    { label: "Memory", text: size(one.held_bytes), share: one.held_bytes / total },
+    userMemoryCell(one, totalBytes),
+    { label: "Caches", text: one.cache_bytes ? size(one.cache_bytes) : ABSENT, number: true },
     { label: "Regions", text: count(one.regions), number: true },
   ]);
 };

@@ -1,47 +1,86 @@
-const SILENT_MS = 10000;
+// Follows the overview's stream, and connects again when it ends. At most one stream or retry exists at a time.
+const SILENT_MS = 10_000;
 const PAUSES_MS = [500, 1000, 2000, 5000];
+let isLive = false;
+let heardAtMs = null;
 let failures = 0;
+let stream = null;
+// Until the next attempt; or while there is a stream, until it counts as dead.
+let timer = null;
 
-const read = async (answer, giveUp) => {
+const setTimer = (action, ms) => {
+  clearTimeout(timer);
+  timer = setTimeout(action, ms);
+};
+
+// The coordinator sends a part every second. A connection that is silent for much longer is dead.
+const expectPart = () => setTimer(() => disconnect(new Error(NO_ANSWER)), SILENT_MS);
+
+const takePart = (part) => {
+  expectPart();
+  isLive = true;
+  heardAtMs = Date.now();
+  failures = 0;
+  showOverview(part);
+  const { troubles } = known.cluster;
+  showState(troubles.join(", ") || "live", troubles.length ? "bad" : "good");
+  at("notice").hidden = true;
+  refreshViews();
+};
+
+const readParts = async (answer, signal) => {
   const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (;;) {
-    // The coordinator sends a part every second. A connection that is silent for longer is dead.
-    const timer = setTimeout(giveUp, SILENT_MS);
-    const { value, done } = await reader.read().finally(() => clearTimeout(timer));
-    if (done) return;
+    const { value, done } = await reader.read();
+    if (done || signal.aborted) return;
     const events = (rest + value).split("\n\n");
     rest = events.pop();
     for (const event of events) {
-      if (!event.startsWith("data: ")) continue;
-      show(JSON.parse(event.slice(6)));
-      failures = 0;
-      const { troubles } = known.cluster;
-      tell(troubles.join(", ") || "live", troubles.length ? "bad" : "good", true);
+      if (event.startsWith("data: ")) takePart(JSON.parse(event.slice("data: ".length)));
     }
   }
 };
 
-const watch = async () => {
-  const stopping = new AbortController();
-  let why = "the coordinator is not responding";
-  try {
-    const answer = await fetch("overview", {
-      headers: { Accept: "text/event-stream", ...(token && { Authorization: `Bearer ${token}` }) }, cache: "no-store", signal: stopping.signal });
-    if (answer.status === 401) {
-      const was = token;
-      token = "";
-      sessionStorage.removeItem(KEY);
-      ask(was ? "The coordinator does not accept this token." : "This coordinator requires a token because it is reachable from the network.");
-      return;
-    }
-    if (answer.ok) await read(answer, () => stopping.abort());
-    else why = (await answer.json()).error || why;
-  } catch (error) {
-    if (!(error instanceof TypeError) && error.name !== "AbortError") why = String(error);
+const stopStream = () => {
+  clearTimeout(timer);
+  stream?.abort();
+  isLive = false;
+  for (const view of VIEWS) view.cancel();
+};
+
+const disconnect = (error) => {
+  stopStream();
+  forgetHealth(error);
+  if (error.needsToken) {
+    askForToken(token ? "The coordinator does not accept this token." : "This coordinator requires a token.");
+    return;
   }
-  tell(`${why}; retrying`, "bad");
-  setTimeout(watch, PAUSES_MS[Math.min(failures, PAUSES_MS.length - 1)]);
+  if (error.isFromFollower) explainFollower(error);
+  else explainFailure(error, heardAtMs);
+  setTimer(connect, PAUSES_MS[Math.min(failures, PAUSES_MS.length - 1)]);
   failures += 1;
 };
-watch();
+
+const connect = async () => {
+  stopStream();
+  const flaw = flawOfToken();
+  if (flaw) {
+    askForToken(flaw);
+    return;
+  }
+  stream = new AbortController();
+  const { signal } = stream;
+  expectPart();
+  let ending = new Error(NO_ANSWER);
+  try {
+    await readParts(await request("overview", signal, "text/event-stream"), signal);
+  } catch (error) {
+    ending = error;
+  }
+  // Whoever aborted the stream has decided what follows.
+  if (!signal.aborted) disconnect(ending);
+};
+
+takeTokenFromLink();
+connect();

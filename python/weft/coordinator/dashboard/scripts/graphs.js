@@ -3,7 +3,7 @@ const SPANS_MIN = [2, 10, 30, 60];
 const roundCount = (most) => [2, 4, 10].map((step) => step * 10 ** Math.floor(Math.log10(most))).find((top) => top >= most);
 const roundSize = (most) => 2 ** Math.ceil(Math.log2(Math.max(most, 2048)));
 const GRAPHS = [
-  { field: "held_bytes", title: "Memory used by regions", round: roundSize, label: size },
+  { field: "held_bytes", title: "Memory used", round: roundSize, label: size },
   { field: "faults_per_s", title: "Remote page faults per second", round: roundCount, label: count },
   { field: "bytes_per_s", title: "Throughput", round: roundSize, label: (bytes) => `${size(bytes)}/s` },
 ].map((graph) => {

@@ -1,38 +1,58 @@
-// A part of the region may be only on machines that do not answer.
-const isMissing = (region) => region.unreachable ?? region.silent.length >= region.replicas;
+// The table of items. The coordinator searches, sorts and pages them.
+const activityWords = (item) => listed([
+  item.faults_per_s && `${count(item.faults_per_s)} faults/s`,
+  item.bytes_per_s && `${size(item.bytes_per_s)}/s`,
+]);
 
-// A job's row stands for its regions, unless one of them has a problem.
-const showRegions = () => {
-  const jobs = new Set((known.jobs || []).map((job) => job.name));
-  const all = known.regions || [];
-  const regions = all.filter((region) =>
-    !jobs.has(region.name.replace(/\/[^/]*$/, "")) || region.silent.length || TONE[region.state] === "bad");
-  say("regions-count", !all.length ? "none yet: create one with `weft region create NAME SIZE`" : [
-    known.cluster.regions > all.length && `${count(all.length)} of ${count(known.cluster.regions)} shown`,
-    all.length > regions.length && `${count(all.length - regions.length)} used by jobs`].filter(Boolean).join(", "));
-  const hottest = Math.max(1, ...regions.map((region) => region.faults_per_s));
-  fill(at("region-rows"), regions, (region) => region.name, (region) => [
-    { label: "Name", text: region.alias || region.name, opens: "region",
-      more: region.name.startsWith("guest/") ? (region.holders.length ? "a virtual machine" : "a saved virtual machine") : region.array || "" },
-    { label: "State", text: (isMissing(region) ? "unreachable" : region.state) + (region.sealed ? ", sealed" : ""),
-      tone: isMissing(region) ? "bad" : region.silent.length ? "warn" : TONE[region.state],
-      more: region.error || (region.silent.length ? `no response from ${region.silent.slice(0, 3).join(", ")}${
-        region.silent.length > 3 ? ` and ${region.silent.length - 3} more` : ""}` : "")
-        || (region.extents_lost ? `${many(region.extents_lost, "extent")} lost` : "")
-        || (region.extents_copied ? `${many(region.extents_copied, "extent")} being copied` : "") },
-    { label: "Size", text: size(region.size_bytes), number: true },
-    { label: "Lenders", text: many(region.lenders, "machine"), more: region.replicas > 1 ? `${region.replicas} replicas` : "" },
-    { label: "Attached", text: region.holders.join(", ") || "–", more: whereItIs(region) },
-    region.holders.length ? { label: "Faults/s", text: count(region.faults_per_s), share: region.faults_per_s / hottest }
-      : { label: "Faults/s", text: "–" },
-    { label: "Traffic", text: region.bytes_per_s ? `${size(region.bytes_per_s)}/s` : "–", number: true },
-  ]);
+const itemCells = (item) => [
+  { label: "Name", text: item.name, opens: "item", more: item.description },
+  { label: "Kind", text: listed([item.kind, item.sealed && "sealed"]) },
+  { label: "Condition", text: item.condition, tone: toneOf(item.condition), more: item.reason },
+  { label: "Owner", text: item.owner ?? "not reported" },
+  { label: "Age", text: duration(item.age_ms) },
+  { label: "Last use", text: lastUse(item), more: activityWords(item) },
+  { label: "Size", text: size(item.size_bytes), number: true, more: item.replicas > 1 ? `${item.replicas} replicas` : "" },
+];
+
+const itemsPath = () => {
+  const query = new URLSearchParams({
+    search: at("search").value.trim(),
+    order: at("order").value,
+    reverse: at("reverse").checked,
+    offset: itemPages.offset,
+    limit: PAGE_ROWS,
+  });
+  return `items?${query}`;
 };
 
-// Where the programs that have a region attached have its pages.
-const whereItIs = (region) => {
-  if (!region.compressed_bytes) return region.local_bytes ? `${size(region.local_bytes)} local` : "";
-  const less = (bytes) => size(Math.max(0, bytes - region.compressed_memory_bytes));
-  return `${less(region.local_bytes)} uncompressed, ${size(region.compressed_bytes)} compressed (saves ${
-    less(region.compressed_bytes)}), ${size(region.away_bytes)} remote`;
+const countWords = ({ matching, total }) => {
+  if (!total) return "none yet: create one with `weft region create NAME SIZE`";
+  return matching < total ? `${count(matching)} of ${count(total)} found` : count(total);
 };
+
+const showItems = (page) => {
+  const askedOffset = itemPages.offset;
+  itemPages.show(page.matching);
+  if (itemPages.offset !== askedOffset) {
+    itemsView.restart();
+    return;
+  }
+  say("items-count", countWords(page), "quiet");
+  fill(at("item-rows"), page.items, (item) => `${item.kind} ${item.name}`, itemCells);
+};
+
+const showItemsFailure = (error) => {
+  say("items-count", `unknown: ${causeOf(error)}`, "warn");
+  at("item-rows").replaceChildren();
+  at("item-pages").hidden = true;
+};
+
+const itemsView = new View({ path: itemsPath, show: showItems, showFailure: showItemsFailure });
+const itemPages = new Pages("item-pages", () => itemsView.restart());
+
+for (const id of ["search", "order", "reverse"]) {
+  at(id).addEventListener("input", () => {
+    itemPages.offset = 0;
+    itemsView.restart();
+  });
+}

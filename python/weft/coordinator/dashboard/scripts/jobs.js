@@ -1,3 +1,4 @@
+// The jobs of `weft run`.
 const showJobs = (jobs) => {
   at("jobs").hidden = !jobs.length;
   fill(at("job-rows"), jobs, (job) => job.name, (job) => [
@@ -14,7 +15,7 @@ const showFailedJobs = (jobs) => {
   at("failed").hidden = !jobs.length;
   fill(at("failed-rows"), jobs, (job) => job.name, (job) => [
     { label: "Command", text: job.command, more: job.holder },
-    { label: "Ended", text: new Date(job.at_ms).toLocaleTimeString("en-GB") },
+    { label: "Ended", text: timeOfDay(job.at_ms) },
     { label: "Cause", text: job.cause },
   ]);
 };

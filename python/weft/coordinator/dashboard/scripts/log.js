@@ -1,12 +1,14 @@
+// The log's newest events, and its replicas.
 const logLine = (line) => {
   const item = make("li");
-  const when = make("time", new Date(line.at_ms).toLocaleTimeString("en-GB"), "quiet");
+  const when = make("time", timeOfDay(line.at_ms), "quiet");
   when.dateTime = new Date(line.at_ms).toISOString();
   const what = make("span");
   what.append(line.kind, " ", make("strong", line.about));
   item.append(when, make("span", String(line.position), "quiet"), what);
   return item;
 };
+
 const showLog = (lines) => {
   say("log-count", lines.length ? "" : "no events yet");
   at("log").replaceChildren(...lines.slice().reverse().map(logLine));

@@ -1,3 +1,4 @@
+// The committee of coordinators, and the receipts that it signs.
 const MEMBER = { self: ["this coordinator", "good"], connected: ["connected", "good"], unknown: ["not contacted yet", "quiet"],
   disconnected: ["unreachable", "warn"], failed: ["unreachable", "bad"] };
 
