@@ -3,9 +3,11 @@
 `coordinator/liveness/extent_exchange.py` has the protocol.
 """
 
+from collections.abc import Iterable
+
 from weft.agent.extent_plan import Holdings
 from weft.agent.memory_server import Memory
-from weft.api.heartbeat import BeatMark, ExtentReport
+from weft.api.heartbeat import BeatMark, ExtentReport, TargetExtent
 from weft.model.followers import ExtentKey
 from weft.model.ids import RegionId
 
@@ -21,6 +23,7 @@ class ExtentReporter:
         self._torn: dict[ExtentKey, int] = {}
         self._provisional: frozenset[ExtentKey] = frozenset()
         self._unanswered: set[ExtentKey] = set()
+        self._used_at_ms: dict[str, int] = {}
 
     def report(self) -> tuple[list[ExtentReport], list[ExtentKey]]:
         """The extents for a heartbeat with the current mark, and those that it has released."""
@@ -46,9 +49,18 @@ class ExtentReporter:
                     torn=torn.get(key, 0),
                     provisional=key in provisional,
                     unsettled=key in unsettled,
+                    used_at_ms=self._used_at_ms.get(region_id, 0),
                 )
             )
         return extents, released
+
+    def keep_uses(self, extents: Iterable[TargetExtent], regions: Iterable[str] | None) -> None:
+        """Keep the last uses from a target for these regions, or for all."""
+        before = self._used_at_ms
+        told = {one.region_id: max(one.used_at_ms, before.get(one.region_id, 0)) for one in extents}
+        for region_id in list(before) if regions is None else regions:
+            before.pop(region_id, None)
+        before.update(told)
 
     def answered(self, mark: BeatMark | None) -> None:
         """Note that the last report was answered. Without a mark, the next has all extents."""

@@ -301,6 +301,7 @@ class HeartbeatSender:
             self._extents.answered(None)
             return
         self._extents.answered(reply.mark)
+        self._extents.keep_uses(reply.extents, regions)
         followers |= {(one.region_id, one.index): one.followers for one in reply.extents}
         self._memory.follow(followers, self._report_settled)
         self._reservation_worker.wake()

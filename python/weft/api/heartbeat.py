@@ -72,6 +72,7 @@ class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     `torn` is not 0 if the last flush was interrupted. Replicas with the same number have the same content. A copy is
     `provisional` if a program wrote to it while it was made: its content is useless if that program ends without a
     flush. The first replica of a sealed or mapped array is `unsettled` while the others may still differ from it.
+    `used_at_ms` repeats that of the target.
     """
 
     region_id: RegionIdText
@@ -81,6 +82,7 @@ class ExtentReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     torn: Count = 0
     provisional: bool = False
     unsettled: bool = False
+    used_at_ms: Count = 0
 
 
 class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -267,7 +269,7 @@ class TargetExtent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     `copy_from` is set if the node has to make a copy of it. `is_alone` says that no other node has its content.
     `is_backed` says that the node has reported it as ready: if the node does not hold it any more, its content is lost.
     `followers` is set for the first replica of an array's extent. With `small_bytes`, only so much needs memory. If
-    `placed` changes, it is another extent.
+    `placed` changes, it is another extent. The node keeps `used_at_ms`, the region's last use, for the next writer.
     """
 
     region_id: str
@@ -281,6 +283,7 @@ class TargetExtent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     followers: Followers | None = None
     small_bytes: int = 0
     placed: int = 0
+    used_at_ms: int = 0
 
 
 class CopyOrder(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,7 +8,6 @@ from msgspec import Meta
 from weft.api.fields import Count, RegionNameText
 from weft.api.regions import AttachmentInfo
 from weft.api.route import NODE_ERRORS, REGION_ERRORS, Route
-from weft.model import errors
 from weft.model.health import Condition
 
 ITEMS_PAGE_MAX: Final = 1_000
@@ -31,6 +30,7 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
     kind: ItemKind
     description: str
     owner: str | None
+    created_at: str
     age_ms: int
     idle_ms: int | None
     size_bytes: int
@@ -50,7 +50,7 @@ class ItemQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """Which items to list. `search` is a part of the name, description, owner or condition, in any case.
 
     The orders begin with the worst health, the first name or owner, the largest, the oldest, and the longest unused.
-    `unused_ms` leaves out items whose last use is unknown.
+    `unused_ms` leaves out items whose last use is unknown. A use can stay unnoticed for 65 minutes, so it adds those.
     """
 
     search: Annotated[str, Meta(max_length=256)] = ""
@@ -138,7 +138,6 @@ ITEMS: Final[tuple[Route, ...]] = (
         summary="A page of the regions, arrays, shared values, VMs and jobs, with owner, age, last use and health.",
         query=ItemQuery,
         reply=ItemPage,
-        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="show_item",
@@ -147,7 +146,7 @@ ITEMS: Final[tuple[Route, ...]] = (
         summary="An item, and where its parts are.",
         query=ItemName,
         reply=ItemDetail,
-        errors=(*REGION_ERRORS, errors.NotTheWriter),
+        errors=REGION_ERRORS,
     ),
     Route(
         operation="list_risks",
@@ -155,7 +154,6 @@ ITEMS: Final[tuple[Route, ...]] = (
         path="/risks",
         summary="The machines whose failure may lose data.",
         reply=RiskList,
-        errors=(errors.NotTheWriter,),
     ),
     Route(
         operation="show_risk",
@@ -163,6 +161,6 @@ ITEMS: Final[tuple[Route, ...]] = (
         path="/nodes/{node_id}/risk",
         summary="What would be lost if a machine failed now.",
         reply=MachineRisk,
-        errors=(*NODE_ERRORS, errors.NotTheWriter),
+        errors=NODE_ERRORS,
     ),
 )

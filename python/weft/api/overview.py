@@ -12,6 +12,7 @@ from weft.api.receipts import CommitteeInfo, ReceiptLine
 from weft.api.regions import JobUse
 from weft.api.route import Route
 from weft.model import errors
+from weft.model.health import Condition, Health
 
 
 class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
@@ -19,7 +20,8 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
 
     `troubles` are short phrases for what is wrong now, the causes first, such as `machine b is offline`.
     `is_writable` is false while the first of them says why writes fail. While `is_probing` is true, the journal has
-    not answered a test write yet, and a request within a few seconds has the result.
+    not answered a test write yet, and a request within a few seconds has the result. `objects_condition` is the
+    health of the worst object.
     """
 
     name: str | None
@@ -39,6 +41,7 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     troubles: list[str] = []
     is_writable: bool = True
     is_probing: bool = False
+    objects_condition: Health = "unknown"
 
 
 class CoordinatorOverview(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,9 +111,9 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     `silent` are lenders that do not answer now. The programs have `local_bytes` in their own memory, of which
     `compressed_memory_bytes` hold `compressed_bytes`, and `away_bytes` only at lenders. `array` is the dtype and
     shape of an array or a shared value, such as `float32[1000, 8]`, and `alias` the name that a value is shared as.
-    `bytes_per_s` is what its lenders serve over TCP, which includes the indexing of arrays. `unreachable` says
-    whether an extent is only on silent lenders; it is null if none is silent.
-    `is_degraded` says that an extent has fewer reachable replicas than it should.
+    `bytes_per_s` is what its lenders serve over TCP, which includes the indexing of arrays.
+    `condition` is its health, which `reason` explains. `is_degraded` and `unreachable` repeat two of its values; the
+    latter is null if no lender is silent.
     """
 
     name: str
@@ -134,12 +137,8 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     bytes_per_s: int = 0
     unreachable: bool | None = None
     is_degraded: bool = False
-
-    @property
-    def condition(self) -> str:
-        """The state, or `unreachable` if a part is only on lenders that do not answer."""
-        is_unreachable = len(self.silent) >= self.replicas if self.unreachable is None else self.unreachable
-        return "unreachable" if is_unreachable else self.state
+    condition: Condition = "unknown"
+    reason: str = ""
 
 
 class UserOverview(msgspec.Struct, frozen=True, kw_only=True):
@@ -221,7 +220,7 @@ class OverviewPart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     `nodes` and `regions` are the first `OVERVIEW_ROWS_MAX`, with those in trouble first, then the busiest regions.
     `busy` are the nodes with the most traffic, and `log` are the newest events, oldest first, without changes of
     what nodes lend. `loads` are of the nodes that report theirs.
-    `receipts` is left out while no committee signs receipts, and `coordinators` unless the journal is shared.
+    `receipts` is left out while no committee signs receipts.
     """
 
     cluster: ClusterOverview | None = None

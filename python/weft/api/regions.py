@@ -22,6 +22,7 @@ from weft.api.route import REGION_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.array import PRINTABLE, ArrayDescription
 from weft.model.attachment import Attachment
+from weft.model.health import Condition
 from weft.model.ids import AttachmentId, NodeId, format_incarnation
 from weft.model.patterns import described
 from weft.model.region import REGION_REPLICAS_MAX, Extent, ExtentHeat, Region, Replica
@@ -239,7 +240,8 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     `silent` are lenders that are unresponsive. Their part of the region cannot be read until they do. `alias` is the
     name of a shared value, by which its region is found too. `created_by` is `USER@HOST`, as the client reported it.
     With `interrupted_flush`, it is damaged because it mixes old and new pages. An array is `resizable` from its
-    first resize or repair on.
+    first resize or repair on. `condition` is its health, and `reason` explains any but `healthy`. Answers to commands
+    may leave it `unknown`.
     """
 
     name: str
@@ -263,15 +265,13 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_default_replicas: bool = False
     interrupted_flush: bool = False
     resizable: bool = False
+    condition: Condition = "unknown"
+    reason: str = ""
 
     @property
     def is_unreachable(self) -> bool:
         """Whether a part is only on lenders that do not answer."""
-        spare = () if self.has_lost_bytes else self.lost_extents
-        extents = (extent for band in self.layout.bands for extent in band.extents if extent.index not in spare)
-        return bool(self.silent) and any(
-            all(one.node_id in self.silent for one in extent.replicas) for extent in extents
-        )
+        return self.condition == "unreachable"
 
     @property
     def has_lost_bytes(self) -> bool:
@@ -340,13 +340,15 @@ def region_info(
         RegionInfo,
         state=region.state.value,
         layout=_layout_info(region, heat),
-        attachments=[_attachment_info(attachment, reports.get(attachment.attachment_id)) for attachment in attachments],
+        attachments=[attachment_info(attachment, reports.get(attachment.attachment_id)) for attachment in attachments],
         lost_extents=list(region.lost_extents),
         created_at=iso_time(region.created_at_ms),
         replicas=region.replicas_wanted,
         silent=list(silent),
         interrupted_flush=False,
         resizable=region.rows is not None,
+        condition="unknown",
+        reason="",
     )
 
 
@@ -379,7 +381,8 @@ def _replica_info(replica: Replica) -> ReplicaInfo:
     return ReplicaInfo(node_id=replica.node_id, incarnation=format_incarnation(replica.incarnation))
 
 
-def _attachment_info(attachment: Attachment, reported: FaultsBody | None) -> AttachmentInfo:
+def attachment_info(attachment: Attachment, reported: FaultsBody | None) -> AttachmentInfo:
+    """Convert an attachment to its JSON body."""
     return AttachmentInfo(
         attachment_id=attachment.attachment_id,
         mode=attachment.mode.value,

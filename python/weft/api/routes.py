@@ -17,6 +17,7 @@ from weft.api.endpoints import ENDPOINTS
 from weft.api.engine_nodes import ENGINE_NODES
 from weft.api.events import EVENTS
 from weft.api.heartbeat import HEARTBEAT
+from weft.api.items import ITEMS
 from weft.api.ledger import LEDGER
 from weft.api.names import NAMES
 from weft.api.nodes import NODES
@@ -45,6 +46,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *ARRAYS,
     *ARRAY_ROWS,
     *ATTRIBUTES,
+    *ITEMS,
     *ENGINE_NODES,
     *PLACEMENT,
     *OBJECTS,

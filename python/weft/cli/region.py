@@ -1,21 +1,20 @@
-"""`weft region`: list, show, create, seal and delete regions. `cli.region_data` moves their content."""
+"""`weft region`: list, show, create and seal regions. `cli.region_data` moves their content."""
 
-from collections.abc import Sequence
 from contextlib import nullcontext
 
 import click
+from msgspec import structs
 from rich.table import Table
 
 from weft.api.regions import AttachmentInfo, ExtentInfo, RegionInfo
 from weft.cli.connection import end_without_nodes, json_option, named_replicas_option, with_cluster
+from weft.cli.item_tables import item_table, risk_table
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
-from weft.cli.state_words import region_state, region_title
+from weft.cli.region_delete import delete_regions
+from weft.cli.state_words import condition_words, region_title
 from weft.client.cluster import Cluster
-from weft.client.regions.deletion import fence_deleted
-from weft.model.errors import RegionInUse
 from weft.model.sizes import format_size
-from weft.model.wording import format_count
 from weft.runtime.command_failed import CommandFailed
 
 _BAR = 20
@@ -35,15 +34,16 @@ def region() -> None:
 @with_cluster
 @json_option
 def list_regions(cluster: Cluster, as_json: bool) -> None:
-    """List the regions."""
+    """List the regions, arrays, shared values and jobs, with their owner, age and last use."""
     with nullcontext() if as_json else end_without_nodes(cluster):
         listed = cluster.capacity()
+    items = cluster.ask(cluster.coordinator.items())
     if as_json:
-        print_json(listed)
-    elif listed.regions:
-        console().print(region_table(listed.regions))
-        if (losses := losses_table(listed.regions)) is not None:
-            console().print(losses)
+        print_json(structs.asdict(listed) | {"items": items})
+    elif items:
+        console().print(item_table(items))
+        if risks := cluster.ask(cluster.coordinator.risks()).machines:
+            console().print(risk_table(risks))
     else:
         click.echo(f"no regions; {format_size(listed.free_bytes)} of {format_size(listed.lent_bytes)} lent are free")
 
@@ -76,7 +76,7 @@ def show_region(name: str, cluster: Cluster, as_json: bool) -> None:
     if as_json:
         print_json(info)
         return
-    console().print(region_table([info]))
+    console().print(_region_table(info))
     if info.created_by is not None:
         click.echo(f"created by {info.created_by}, as reported by the client")
     table = new_table(">extent", ">size", "on", ">reads/s", "heat", ">read latency")
@@ -113,23 +113,7 @@ def unseal_region(name: str, cluster: Cluster) -> None:
     click.echo(f"region {name} is writable")
 
 
-@region.command("delete")
-@click.argument("name")
-@click.option("--force", is_flag=True, help="Close its attachments first; their unflushed writes are lost.")
-@with_cluster
-@json_option
-def delete_region(name: str, force: bool, cluster: Cluster, as_json: bool) -> None:
-    """Delete a region and return the memory to its lenders."""
-    info = cluster.ask(cluster.coordinator.region(name))
-    try:
-        cluster.ask(cluster.coordinator.delete_region(name, force=force))
-    except RegionInUse as error:
-        raise CommandFailed(f"{error}; --force closes them and discards their unflushed writes") from error
-    fence_deleted(cluster, info)
-    if as_json:
-        print_json({"status": "deleting", "name": name}, on_one_line=True)
-    else:
-        click.echo(f"region {name} is being deleted")
+region.add_command(delete_regions)
 
 
 @region.command("detach")
@@ -156,23 +140,6 @@ def detach_region(name: str, holder: str | None, cluster: Cluster, as_json: bool
         click.echo(f"region {name}: closed {holders}" if closing else f"region {name} is not attached")
 
 
-def losses_table(regions: Sequence[RegionInfo]) -> Table | None:
-    """The regions that would lose data with each machine, because no other machine has it. None if there are none."""
-    alone: dict[str, dict[str, int]] = {}
-    for info in regions:
-        for extent in _extents(info):
-            if len(extent.replicas) == 1 and extent.index not in info.lost_extents:
-                losses = alone.setdefault(extent.replicas[0].node_id, {})
-                name = info.alias or info.name
-                losses[name] = losses.get(name, 0) + extent.size_bytes
-    if not alone:
-        return None
-    table = new_table("if this machine fails", "these regions lose")
-    for node_id, losses in sorted(alone.items()):
-        table.add_row(node_id, ", ".join(f"{format_size(size)} of {name}" for name, size in sorted(losses.items())))
-    return table
-
-
 def _extents(info: RegionInfo) -> list[ExtentInfo]:
     return [extent for band in info.layout.bands for extent in band.extents]
 
@@ -184,20 +151,16 @@ def _homes(info: RegionInfo, extent: ExtentInfo) -> str:
     return ", ".join([replica.node_id for replica in extent.replicas] + copying)
 
 
-def region_table(regions: Sequence[RegionInfo]) -> Table:
-    """A table of regions."""
-    table = new_table("region", ">size", ">replicas", "state", "sealed", "lenders", "attached")
-    for info in regions:
-        table.add_row(
-            region_title(info),
-            format_size(info.size_bytes),
-            str(info.replicas),
-            region_state(info)
-            + (f" ({format_count(len(info.lost_extents), 'extent')} lost)" if info.lost_extents else ""),
-            "yes" if info.sealed else "no",
-            _lenders(info),
-            "\n".join(_attached(attachment) for attachment in info.attachments) or "-",
-        )
+def _region_table(info: RegionInfo) -> Table:
+    table = new_table("region", ">size", ">replicas", "state", "lenders", "attached")
+    table.add_row(
+        region_title(info),
+        format_size(info.size_bytes),
+        str(info.replicas),
+        condition_words(info),
+        _lenders(info),
+        "\n".join(_attached(attachment) for attachment in info.attachments) or "-",
+    )
     return table
 
 

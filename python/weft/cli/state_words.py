@@ -5,16 +5,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from weft.api.cluster import ClusterInfo, MemberBody
+from weft.api.items import Item
 from weft.api.overview import FailedJob, NodeOverview
 from weft.api.regions import RegionInfo
 from weft.model.sizes import format_size
 
 _WORDS: Final = {"active": "online", "leaving": "draining", "failed": "offline"}
-_NAMED_MAX: Final = 3
 _TIME_MS_MAX: Final = 1 << 47
 """Nodes report times by their own clocks, and later ones are no dates."""
-_UNREACHABLE: Final = "unreachable"
-"""The state of a region of which a part is only on machines that do not answer."""
 
 
 def node_state(status: str) -> str:
@@ -22,13 +20,10 @@ def node_state(status: str) -> str:
     return _WORDS.get(status, status)
 
 
-def region_state(region: RegionInfo) -> str:
-    """The state of a region, and the lenders that do not answer now."""
-    if not region.silent:
-        return region.state
-    more = f" and {len(region.silent) - _NAMED_MAX} more" if len(region.silent) > _NAMED_MAX else ""
-    state = _UNREACHABLE if region.is_unreachable else region.state
-    return f"{state}, no response from {', '.join(region.silent[:_NAMED_MAX])}{more}"
+def condition_words(judged: RegionInfo | Item) -> str:
+    """The coordinator's judgement, with its reason."""
+    sealed = ", sealed" if judged.sealed else ""
+    return f"{judged.condition}{sealed}: {judged.reason}" if judged.reason else f"{judged.condition}{sealed}"
 
 
 def headline(troubles: Sequence[str]) -> str:

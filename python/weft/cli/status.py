@@ -1,6 +1,5 @@
 """`weft status`: shows the nodes and the regions in 80 columns; with --peers, also the transports between nodes."""
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 
@@ -13,12 +12,14 @@ from weft.api.caches import CacheSummary
 from weft.api.chain import ChainStatus
 from weft.api.cluster import ClusterInfo, PeerInfo
 from weft.api.endpoints import EndpointInfo
+from weft.api.items import Item, MachineRisk
 from weft.api.overview import CoordinatorOverview, EngineOverview, FailedJob, OverviewPart, UserOverview
-from weft.api.regions import RegionInfo, RegionList
+from weft.api.regions import RegionList
 from weft.cli.cache import cache_table
 from weft.cli.chain_status import describe_margin, member_table, member_troubles
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.coordinators import probed_overview, write_trouble
+from weft.cli.item_tables import item_table, risk_table
 from weft.cli.output import console, format_age, new_table, print_json
 from weft.cli.protection import describe_protection
 from weft.cli.state_words import (
@@ -26,8 +27,6 @@ from weft.cli.state_words import (
     given_back,
     headline,
     node_state,
-    region_state,
-    region_title,
     troubles,
 )
 from weft.client.cluster import Cluster
@@ -44,6 +43,8 @@ class Status(Struct, frozen=True, kw_only=True):
     cluster: ClusterInfo
     endpoints: dict[str, EndpointInfo]
     regions: RegionList
+    items: list[Item]
+    risks: list[MachineRisk]
     caches: list[CacheSummary] = []
     troubles: list[str] = []
     suspect: list[str] = []
@@ -103,6 +104,8 @@ def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview
         cluster=described,
         endpoints=cluster.endpoints().endpoints,
         regions=cluster.capacity(),
+        items=cluster.ask(cluster.coordinator.items()),
+        risks=cluster.ask(cluster.coordinator.risks()).machines,
         caches=caches,
         troubles=[failure] if failure else [*(overview.cluster.troubles if overview.cluster else ()), *lagging],
         suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
@@ -135,8 +138,10 @@ def _print(shown: Status, url: str, *, peers: bool) -> None:
         out.print(trouble, soft_wrap=True)
     for job in shown.failed_jobs:
         out.print(failed_job_words(job), style="red", soft_wrap=True)
-    if shown.regions.regions:
-        out.print(_region_table(shown.regions.regions))
+    if shown.items:
+        out.print(item_table(shown.items, is_brief=True))
+    if shown.risks:
+        out.print(risk_table(shown.risks))
     if shown.users:
         out.print(_user_table(shown.users))
     if shown.caches:
@@ -167,22 +172,6 @@ def _node_table(shown: Status) -> Table:
             format_size(member.lend_bytes),
             format_size(member.free_bytes),
             format_age(member.last_beat_ms_ago),
-        )
-    return table
-
-
-def _region_table(regions: Sequence[RegionInfo]) -> Table:
-    """Each region in a line; `weft region list` has the details."""
-    table = new_table("region", ">size", "state", ">machines", "attached")
-    for info in regions:
-        lenders = {one.node_id for band in info.layout.bands for extent in band.extents for one in extent.replicas}
-        modes = Counter(attachment.mode for attachment in info.attachments)
-        table.add_row(
-            region_title(info),
-            format_size(info.size_bytes),
-            region_state(info) + (", sealed" if info.sealed else ""),
-            str(len(lenders)),
-            ", ".join(f"{count} {mode}" for mode, count in sorted(modes.items())) or "-",
         )
     return table
 

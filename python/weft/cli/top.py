@@ -37,11 +37,13 @@ from weft.model.wording import format_count
 _EVERY_S: Final = 1.0
 _COLOURS: Final = {
     "online": "green",
-    "ready": "green",
+    "healthy": "green",
+    "degraded": "yellow",
+    "unknown": "yellow",
     "draining": "yellow",
     "suspect": "yellow",
     "offline": "red",
-    "damaged": "red",
+    "lost": "red",
     "failed": "red",
     "unreachable": "red",
 }
@@ -203,7 +205,7 @@ def _without_those_of_jobs(regions: list[RegionOverview], jobs: list[JobOverview
     return [
         region
         for region in regions
-        if region.name.rpartition("/")[0] not in names or region.silent or region.state in ("damaged", "failed")
+        if region.name.rpartition("/")[0] not in names or region.condition not in ("healthy", "planned", "deleting")
     ]
 
 

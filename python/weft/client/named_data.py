@@ -33,7 +33,6 @@ def as_html(url: str, listed: RegionList) -> str:
     rows = [row("th", "name", "kind", "type", "size", "replicas", "state")]
     for name, info in by_name(listed.regions).items():
         kind = "shared value" if not is_array(info) else "sealed array" if info.sealed else "array"
-        state = "unreachable" if info.state == "ready" and info.is_unreachable else info.state
-        rows.append(row("td", name, kind, info.array, format_size(info.size_bytes), info.replicas, state))
+        rows.append(row("td", name, kind, info.array, format_size(info.size_bytes), info.replicas, info.condition))
     caption = f"Cluster at {url}: {format_size(listed.free_bytes)} of {format_size(listed.lent_bytes)} free"
     return f"<table><caption>{html.escape(caption)}</caption>{''.join(rows)}</table>"

@@ -29,6 +29,7 @@ from weft.coordinator.handlers.endpoints import EndpointHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers
 from weft.coordinator.handlers.events import EventHandlers
 from weft.coordinator.handlers.heartbeats import HeartbeatHandlers
+from weft.coordinator.handlers.items import ItemHandlers
 from weft.coordinator.handlers.ledger import AvailabilityHandlers
 from weft.coordinator.handlers.metrics import MetricsHandlers
 from weft.coordinator.handlers.names import NameHandlers
@@ -42,12 +43,14 @@ from weft.coordinator.handlers.regions import RegionHandlers
 from weft.coordinator.handlers.secret import SecretHandlers
 from weft.coordinator.handlers.state import StateHandlers
 from weft.coordinator.handlers.trouble_metrics import TroubleMetrics
+from weft.coordinator.health.regions import Judge
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.cluster_totals import Totals
 from weft.coordinator.liveness.departure_watch import DepartureWatch
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
+from weft.coordinator.liveness.last_use import LastUse
 from weft.coordinator.liveness.leases import Leases
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.page_heat import PageHeat
@@ -232,6 +235,8 @@ class Coordinator:
         )
         self._beats = Heartbeats(self.writer, self._clock, self._changes, timeouts, self.stall_detector)
         self._reachability = Reachability(self.writer, self._beats, self._changes, self._clock)
+        self._judge = Judge(self.writer, self._beats, self._reachability)
+        self._last_use = LastUse(self.writer, self._clock)
         self._heat = PageHeat(self.writer, self._beats, self._clock, self.metrics)
         self.stall_detector.on_stopped(self._leases.discount)
         self._roster = Roster(self._beats.verdict)
@@ -384,6 +389,7 @@ class Coordinator:
         self.keys.check(state)
         self.keys.follow(state)
         self._beats.initialize()
+        self._last_use.begin_term()
         self.stall_detector.note()
         self.object_repair.initialize()
         self.sweep.initialize(state)
@@ -429,6 +435,7 @@ class Coordinator:
             self._roster.on_merged,
             self._totals.on_merged,
             self._faults.on_merged,
+            self._last_use.on_merged,
             self._extents.on_merged,
             self._distances.on_merged,
             self._reachability.on_merged,
@@ -514,6 +521,7 @@ class Coordinator:
     def _on_begun(self) -> None:
         """This coordinator is the writer from now on. It has received no heartbeat yet, so it restarts all timeouts."""
         self._beats.begin_term()
+        self._last_use.begin_term()
         self.object_repair.begin_term()
         self._leases.renew_all(self.writer.state.attachments.keys())
         if self.availability is not None:
@@ -571,6 +579,7 @@ class Coordinator:
             self._changes,
             self._heat,
             self.object_repair,
+            self._judge,
         )
 
     def _handlers(self) -> Iterable[object]:
@@ -591,12 +600,13 @@ class Coordinator:
         )
         caches = CacheHandlers(writer, beats, self.metrics, self._clock)
         engines = self._dispatching.engines
-        TroubleMetrics(writer, beats, reachability, faults, observations, engines).register(self.metrics)
+        TroubleMetrics(writer, beats, self._judge, faults, observations, engines).register(self.metrics)
         self._overview = OverviewHandlers(
             writer,
             self._journal,
             beats,
             reachability,
+            self._judge,
             faults,
             self.object_repair,
             layers,
@@ -609,7 +619,7 @@ class Coordinator:
             self.metrics,
         )
         return (
-            ArrayHandlers(writer, beats, self._lapsed, changes, self._clock, self.keys),
+            ArrayHandlers(writer, beats, self._lapsed, changes, self._clock, self.keys, self._last_use),
             ArrayRowHandlers(writer, beats, self._lapsed, reachability, changes),
             AttributeHandlers(writer),
             AttachmentHandlers(
@@ -629,8 +639,10 @@ class Coordinator:
                 self._heat,
                 self._peer_lists,
                 self.rotation,
+                self._last_use,
                 self.metrics,
             ),
+            ItemHandlers(writer, beats, self._judge, self._last_use, faults, self.object_repair, self._clock),
             MetricsHandlers(writer, beats, faults, self._totals, self._heat, self.metrics),
             NameHandlers(writer, self.object_repair),
             ObjectHandlers(writer, self._changes, self.object_repair),

@@ -63,11 +63,11 @@ class Machines:
         return [replace(one, status="removed") if one.key in removed else one for one in roles]
 
     def describe_coordinators(self) -> list[CoordinatorOverview]:
-        """The coordinators of a shared journal, the writer first; none for any other journal."""
+        """The coordinators, the writer first."""
         state, known = self._writer.state, self._coordinators
-        if not known.writer_address:
-            return []
-        keys = {one.name: one.key for one in self._coordinator_holders()} | {known.address: self._own_key}
+        # Only a shared journal names its writer.
+        others = self._coordinator_holders() if known.writer_address else []
+        keys = {one.name: one.key for one in others} | {known.address: self._own_key}
         names, removed = names_of(state, set(filter(None, keys.values()))), removed_keys(state)
         since_ms = self._clock.monotonic_ms() - NODE_SILENT_MS
         heard = known.heard_since(since_ms) | {

@@ -6,6 +6,7 @@ answers, that time is added.
 """
 
 from collections.abc import Callable, Sequence
+from itertools import count
 from types import NoneType
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +25,7 @@ from weft.api.cluster import ClusterBody, ClusterCreated, ClusterInfo, HealthBod
 from weft.api.endpoints import EndpointBody, EndpointInfo, EndpointList, EndpointRegisteredBody
 from weft.api.engine_nodes import RegistrationBody, RegistrationReply
 from weft.api.heartbeat import BeatBody, BeatReply, UploadsBody
+from weft.api.items import ITEMS_PAGE_MAX, Item, ItemDetail, ItemPage, RiskList
 from weft.api.names import NameBody, NameInfo, NameList, NameLocation, NameRemoved
 from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody, NodeStanding
 from weft.api.objects import OBJECT_LIST_MAX, ObjectInfo, ObjectList, ObjectTargets, ReplicaBody, Upload, UploadBody
@@ -85,6 +87,7 @@ _RELEASE_MS = 250
 _DELETION_PAUSE_S = 0.05
 # How many log positions a resize tries. A fresh one is too old only if thousands of changes overtake the request.
 _POSITIONS_MAX = 8
+_ITEMS_OVERLAP = 100
 
 
 class CoordinatorApi:
@@ -456,6 +459,25 @@ class CoordinatorApi:
     def overview(self) -> Flow[OverviewPart]:
         """The summary that the dashboard shows."""
         return self._ask("show_overview", OverviewPart, None)
+
+    def items(self, *, user: str = "", unused_ms: int = 0) -> Flow[list[Item]]:
+        """The matching items, by name. Pages overlap, so that one which is deleted meanwhile hides no other."""
+        found: dict[str, Item] = {}
+        for offset in count(0, ITEMS_PAGE_MAX - _ITEMS_OVERLAP):
+            query = _given(user=user, unused_ms=unused_ms, offset=offset, order="name")
+            page = yield from self._ask("list_items", ItemPage, None, query=query)
+            found.update((item.name, item) for item in page.items)
+            if offset + ITEMS_PAGE_MAX >= page.matching:
+                break
+        return list(found.values())
+
+    def item(self, name: str) -> Flow[ItemDetail]:
+        """An item. Raises RegionNotFound."""
+        return self._ask("show_item", ItemDetail, None, query={"name": name})
+
+    def risks(self) -> Flow[RiskList]:
+        """The machines whose failure may lose data."""
+        return self._ask("list_risks", RiskList, None)
 
     def report_disk_job(self, body: DiskJobBody, timeout_s: float | None = None) -> Flow[Done]:
         """Have the overview show a job that has no region."""

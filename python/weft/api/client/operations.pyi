@@ -14,6 +14,7 @@ import weft.api.coordinators
 import weft.api.endpoints
 import weft.api.engine_nodes
 import weft.api.heartbeat
+import weft.api.items
 import weft.api.ledger
 import weft.api.names
 import weft.api.nodes
@@ -122,6 +123,14 @@ class Operations:
         """The attributes of an array. (GET /regions/{name}/attributes)"""
     def change_attributes(self, name: str | int, *, region_id: str, created_at: str, values: Mapping[str, str] = ..., removed: Sequence[str] = ..., clears: bool = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesStored:
         """Atomically set and remove attributes of an array. Together they can have 64 KiB. (POST /regions/{name}/attributes)"""
+    def list_items(self, *, search: str = ..., user: str = ..., unused_ms: int = ..., order: Literal['health', 'name', 'owner', 'size', 'age', 'last_use'] = ..., reverse: bool = ..., offset: int = ..., limit: int = ..., at_least: int | None = ..., timeout: float | None = ...) -> weft.api.items.ItemPage:
+        """A page of the regions, arrays, shared values, VMs and jobs, with owner, age, last use and health. (GET /items)"""
+    def show_item(self, *, name: str, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.items.ItemDetail:
+        """An item, and where its parts are. (GET /item)"""
+    def list_risks(self, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.items.RiskList:
+        """The machines whose failure may lose data. (GET /risks)"""
+    def show_risk(self, node_id: str | int, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.items.MachineRisk:
+        """What would be lost if a machine failed now. (GET /nodes/{node_id}/risk)"""
     def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., timeout: float | None = ...) -> weft.api.engine_nodes.RegistrationReply:
         """Register a node that runs engines, or update it. It must send heartbeats from then on. (POST /v2/nodes/register)"""
     def heartbeat(self, node_id: str | int, *, timestamp: str | None = ..., pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]] = ..., timeout: float | None = ...) -> weft.api.engine_nodes.HeartbeatReply:
@@ -324,6 +333,10 @@ class AsyncOperations:
     async def report_rewritten_rows(self, name: str | int, *, region_id: str, cut_count: int, rows: Sequence[Sequence[int]], timeout: float | None = ...) -> weft.api.nodes.Done: ...
     async def show_attributes(self, name: str | int, *, region_id: str, created_at: str, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesInfo: ...
     async def change_attributes(self, name: str | int, *, region_id: str, created_at: str, values: Mapping[str, str] = ..., removed: Sequence[str] = ..., clears: bool = ..., timeout: float | None = ...) -> weft.api.attributes.AttributesStored: ...
+    async def list_items(self, *, search: str = ..., user: str = ..., unused_ms: int = ..., order: Literal['health', 'name', 'owner', 'size', 'age', 'last_use'] = ..., reverse: bool = ..., offset: int = ..., limit: int = ..., at_least: int | None = ..., timeout: float | None = ...) -> weft.api.items.ItemPage: ...
+    async def show_item(self, *, name: str, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.items.ItemDetail: ...
+    async def list_risks(self, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.items.RiskList: ...
+    async def show_risk(self, node_id: str | int, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.items.MachineRisk: ...
     async def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., timeout: float | None = ...) -> weft.api.engine_nodes.RegistrationReply: ...
     async def heartbeat(self, node_id: str | int, *, timestamp: str | None = ..., pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]] = ..., timeout: float | None = ...) -> weft.api.engine_nodes.HeartbeatReply: ...
     async def deregister_pool_node(self, node_id: str | int, *, timeout: float | None = ...) -> None: ...

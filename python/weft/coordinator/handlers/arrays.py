@@ -12,6 +12,7 @@ from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.regions import lender_endpoints, silent_lenders
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
+from weft.coordinator.liveness.last_use import LastUse
 from weft.coordinator.liveness.leases import LEASE_MS
 from weft.coordinator.liveness.refusals import Refusals
 from weft.coordinator.writer.changes import Changes
@@ -40,6 +41,7 @@ class ArrayHandlers:
     _changes: Changes
     _clock: Clock
     _keys: ClusterKeys
+    _last_use: LastUse
 
     def __post_init__(self) -> None:
         self._refusals = Refusals(self._writer, self._beats, self._changes)
@@ -58,6 +60,7 @@ class ArrayHandlers:
         if region.rows is not None and not body.forwards:
             # It would reach rows that are gone, and read lost ones as zeros.
             raise NotYet(f"array {name!r} was resized or repaired, which needs Weft {VERSION}, not 0.5.0; upgrade")
+        self._last_use.note(region)
         rights = Right.READ if region.sealed and not body.repair else Right.READ | Right.WRITE
         if Right.WRITE in rights and body.forwards and has_followers(region):
             rights |= Right.FORWARD

@@ -14,6 +14,7 @@ from weft.coordinator.handlers.secret import SecretHandlers
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.extent_exchange import ExtentExchange
 from weft.coordinator.liveness.heartbeats import Heartbeats
+from weft.coordinator.liveness.last_use import LastUse
 from weft.coordinator.liveness.page_heat import PageHeat
 from weft.coordinator.liveness.peer_lists import PeerLists
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
@@ -32,6 +33,7 @@ from weft.ledger.core.region import USABLE_STATES
 from weft.model.errors import IncarnationRetired, NodeNotFound, WeftError
 from weft.model.ids import Generation, NodeId, RegionId, format_incarnation, parse_incarnation, parse_node_id
 from weft.model.node import NodeStatus
+from weft.model.region import Region
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.telemetry import Metrics
 
@@ -54,11 +56,13 @@ class HeartbeatHandlers:
     _heat: PageHeat
     _peer_lists: PeerLists
     _rotation: SecretHandlers
+    _last_use: LastUse
     metrics: Metrics
 
     def __post_init__(self) -> None:
         self._exchange = ExtentExchange()
         self._writer.listen(self._exchange.on_merged)
+        self._last_use.tell = self._tell_holders
         self._count = self.metrics.counter("weft_beats_total", "Heartbeats heard.")
         self.metrics.gauge("weft_beats_waiting", "Heartbeats waiting for an update.", lambda: self._beats.waiting_count)
 
@@ -91,6 +95,8 @@ class HeartbeatHandlers:
             if (whole := self._exchange.complete(state, node_id, report, seen.since, released)) is None:
                 return replace(self._bare_reply(node_id), lacks_extents=True)
             report, report_serial = whole
+            if seen.since is None:
+                self._last_use.take_report(seen.extents)
         try:
             await self._beats.receive(node_id, report, seen.counters, seen.lend_bytes, seen.draining)
         except WeftError as error:
@@ -129,6 +135,11 @@ class HeartbeatHandlers:
         if self._peer_lists.is_large and (known := seen.counters.get(PEERS_VERSION)) is not None:
             return replace(reply, peers=self._peer_lists.changes(node_id, known, _sources(reply)))
         return reply
+
+    def _tell_holders(self, region: Region) -> None:
+        for holder in region.holders():
+            self._exchange.list_again(region.region_id, holder.node_id)
+            self._beats.answer(holder.node_id)
 
     def _to_report(self, body: BeatBody) -> LenderReport:
         """The extents that the body reports. A generation that this term did not give out counts as 0."""
@@ -202,6 +213,7 @@ class HeartbeatHandlers:
                     size_bytes=held.extent.stripes * STRIPE_BYTES,
                     small_bytes=held.extent.small_bytes,
                     placed=held.extent.placed,
+                    used_at_ms=self._last_use.told_at_ms(held.region.region_id),
                     generation=held.region.floor,
                     copy_from=None if held.copy is None else self._source(held),
                     is_alone=self._is_alone(held, node_id, silent),

@@ -39,6 +39,8 @@ from weft.coordinator.handlers.overview_rows import (
 from weft.coordinator.handlers.overview_troubles import coordinator_troubles, machine_troubles, other_troubles
 from weft.coordinator.handlers.overview_users import UserRows
 from weft.coordinator.handlers.receipts import ReceiptHandlers
+from weft.coordinator.health.objects import objects_health
+from weft.coordinator.health.regions import Judge
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
@@ -50,7 +52,7 @@ from weft.ledger.core.object_repair_index import Need
 from weft.ledger.journal import Journal
 from weft.model.errors import JournalFailed, Unavailable
 from weft.model.ids import Position
-from weft.model.node import NodeStatus
+from weft.model.node import Node, NodeStatus
 from weft.runtime.interfaces import Clock
 from weft.runtime.telemetry import Metrics
 
@@ -87,6 +89,7 @@ class OverviewHandlers:
         journal: Journal,
         beats: Heartbeats,
         reachability: Reachability,
+        judge: Judge,
         faults: Faults,
         repair: ObjectRepair,
         layers: AvailabilityHandlers,
@@ -102,6 +105,7 @@ class OverviewHandlers:
         self._journal = journal
         self._beats = beats
         self._reachability = reachability
+        self._judge = judge
         self._faults = faults
         self._repair = repair
         self._layers = layers
@@ -113,7 +117,7 @@ class OverviewHandlers:
         self.history = Recorder(self._read_rates)
         self._draining = False
         self._is_probing = False
-        self._regions = RegionRows(faults)
+        self._regions = RegionRows(faults, judge)
         self._users = UserRows()
         self._newest: NewestEvents | None = None
         self._clock = clock
@@ -222,19 +226,17 @@ class OverviewHandlers:
         state, silent = self._writer.state, self._beats.silent()
         jobs, ledger = describe_jobs(state, self._faults), self._layers.describe_ledger()
         failed = describe_failed_jobs(self._faults, self._beats)
-        regions = self._regions.describe(
-            state, self._reachability.unusable(), region_traffic(self._beats.heard, silent)
-        )
+        regions = self._regions.describe(state, region_traffic(self._beats.heard, silent))
         engines = self._engines()
         coordinators = self._machines.describe_coordinators()
         unavailable = self._repair.replication.count_unavailable(_OBJECTS_LOOKED_AT_MAX)
         troubles = [
             *coordinator_troubles(coordinators),
             *nodes.troubles,
-            *other_troubles(regions, failed, engines, ledger, unavailable),
+            *other_troubles(self._judge.conditions(), failed, engines, ledger, unavailable),
         ]
         lists: dict[str, Any] = {
-            "cluster": self._describe_cluster(nodes, transfers, moved, troubles),
+            "cluster": self._describe_cluster(nodes, transfers, moved, troubles, unavailable),
             "nodes": nodes.rows,
             "busy": busy,
             "loads": self._describe_loads(),
@@ -247,9 +249,8 @@ class OverviewHandlers:
             "engines": engines[:OVERVIEW_ROWS_MAX],
             "log": [] if self._newest is None else self._newest.describe(),
             "ledger": ledger,
+            "coordinators": coordinators,
         }
-        if coordinators:
-            lists["coordinators"] = coordinators
         if (receipts := self._receipts.describe()) is not None:
             lists["receipts"] = receipts
         fresh = {name: self._encode(value) for name, value in lists.items()}
@@ -265,8 +266,7 @@ class OverviewHandlers:
         lending = describe_lending(state, self._beats.heard)
         key = (state.marks.position, silent, frozenset(lost), troubles, lending)
         if self._nodes.key != key:
-            nodes = list(state.nodes.values())
-            present = [node for node in nodes if node.status is not NodeStatus.OFFLINE and node.node_id not in silent]
+            present = self._present_nodes()
             rows = describe_nodes(state, silent, lost, troubles, lending)
             self._nodes = _Nodes(
                 key=key,
@@ -288,11 +288,16 @@ class OverviewHandlers:
 
     def _read_rates(self) -> Moment:
         _, _, bytes_per_s = describe_busy(self._beats.heard, self._beats.silent())
-        held_bytes = sum(node.reserved_bytes for node in self._writer.state.nodes.values())
+        held_bytes = sum(node.reserved_bytes for node in self._present_nodes())
         return Moment(round(self._faults.remote_faults_per_s, 1), round(bytes_per_s), held_bytes)
 
+    def _present_nodes(self) -> list[Node]:
+        """Those whose memory counts as lent and held."""
+        nodes, silent = self._writer.state.nodes.values(), self._beats.silent()
+        return [node for node in nodes if node.status is not NodeStatus.OFFLINE and node.node_id not in silent]
+
     def _describe_cluster(
-        self, nodes: "_Nodes", transfers_per_s: float, bytes_per_s: float, troubles: list[str]
+        self, nodes: "_Nodes", transfers_per_s: float, bytes_per_s: float, troubles: list[str], unavailable_count: int
     ) -> ClusterOverview:
         state, faults, replication = self._writer.state, self._faults.total, self._repair.replication
         write_trouble = self._layers.find_trouble()
@@ -313,6 +318,7 @@ class OverviewHandlers:
             transfers_per_s=round(transfers_per_s, 1),
             bytes_per_s=round(bytes_per_s),
             troubles=[write_trouble, *troubles] if write_trouble else troubles,
+            objects_condition=objects_health(replication, self._judge.sight(), unavailable_count),
             is_writable=write_trouble is None,
             is_probing=self._is_probing and write_trouble is None,
         )

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter, deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import nlargest
 from itertools import islice
@@ -13,6 +13,7 @@ import msgspec
 from weft.api.heartbeat import REGION_BYTES, Lending
 from weft.api.overview import BusyNode, FailedJob, JobOverview, LogLine, NodeLoad, NodeOverview, RegionOverview
 from weft.coordinator.handlers.regions import silent_lenders
+from weft.coordinator.health.regions import Judge, Sight, Verdict, rank
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats, LastHeartbeat
 from weft.ledger.core.state import Draft, State
@@ -28,10 +29,10 @@ from weft.model.events import (
     RegionPublished,
     RegionRemoved,
 )
-from weft.model.ids import NodeId, RegionId
+from weft.model.ids import AttachmentId, NodeId, RegionId
 from weft.model.node import Node, NodeStats, NodeStatus
 from weft.model.object import ObjectHash, is_content_hash
-from weft.model.region import Extent, Region, RegionState
+from weft.model.region import Region, RegionState
 from weft.runtime.interfaces import Clock
 
 OVERVIEW_ROWS_MAX: Final = 1_000
@@ -191,20 +192,22 @@ def describe_failed_jobs(faults: Faults, beats: Heartbeats) -> list[FailedJob]:
 class RegionRows:
     """The regions, with what their programs report."""
 
-    def __init__(self, faults: Faults) -> None:
-        self._faults = faults
-        self._rows: dict[RegionId, tuple[Region, RegionOverview]] = {}
+    def __init__(self, faults: Faults, judge: Judge) -> None:
+        self._faults, self._judge = faults, judge
+        self._rows: dict[RegionId, tuple[Region, Verdict, RegionOverview]] = {}
 
-    def describe(self, state: State, unusable: frozenset[NodeId], traffic: Mapping[str, int]) -> list[RegionOverview]:
+    def describe(self, state: State, traffic: Mapping[str, int]) -> list[RegionOverview]:
         """The regions: those in trouble first, then the busiest, then by name."""
         rates, reports = self._faults.rates, self._faults.reports
+        sight = self._judge.sight()
         rows: list[RegionOverview] = []
-        kept: dict[RegionId, tuple[Region, RegionOverview]] = {}
+        kept: dict[RegionId, tuple[Region, Verdict, RegionOverview]] = {}
         for region in state.regions.values():
-            known = self._rows.get(region.region_id)
-            # Rows of the state are immutable and replaced on change.
-            row = known[1] if known is not None and known[0] is region else _describe_region(state, region)
-            kept[region.region_id] = (region, row)
+            known, verdict = self._rows.get(region.region_id), self._judge.verdict(region, sight)
+            # A region is replaced when it changes, and its verdict also when the sight does.
+            if known is None or known[0] is not region or known[1] is not verdict:
+                known = region, verdict, _describe_region(state, region, verdict, sight)
+            kept[region.region_id], row = known, known[2]
             if region.attachment_ids:
                 seen = [reports[key] for key in region.attachment_ids if key in reports]
                 uses = [report.compressed for report in seen if report.compressed is not msgspec.UNSET]
@@ -218,18 +221,11 @@ class RegionRows:
                 )
             if region.region_id in traffic:
                 row = msgspec.structs.replace(row, bytes_per_s=traffic[region.region_id])
-            if silent := silent_lenders(region, unusable):
-                row = msgspec.structs.replace(
-                    row,
-                    silent=list(silent),
-                    unreachable=is_unreachable(region, unusable),
-                    is_degraded=_is_degraded(region, unusable),
-                )
             rows.append(row)
         self._rows = kept
         rows.sort(
             key=lambda row: (
-                row.state == "ready" and not row.silent and not row.is_degraded,
+                rank(row.condition),
                 -row.faults_per_s,
                 -row.bytes_per_s,
                 row.alias or row.name,
@@ -238,32 +234,16 @@ class RegionRows:
         return rows[:OVERVIEW_ROWS_MAX]
 
 
-def is_unreachable(region: Region, unusable: frozenset[NodeId]) -> bool:
-    """Whether a part of a region is stored only on these nodes."""
-    return any(
-        extent.replicas and all(replica.node_id in unusable for replica in extent.replicas)
-        for extent in _needed_extents(region)
-    )
+def describe_holders(state: State, attachment_ids: Sequence[AttachmentId]) -> list[str]:
+    """The first programs that have these attachments, each once."""
+    opened = (state.attachments.get(key) for key in attachment_ids)
+    holders = list(dict.fromkeys(f"{one.mode.value} by {one.holder}" for one in opened if one is not None))
+    more = len(holders) - _HOLDERS_MAX
+    return holders[:_HOLDERS_MAX] + ([f"and {more} more"] if more > 0 else [])
 
 
-def _is_degraded(region: Region, unusable: frozenset[NodeId]) -> bool:
-    return region.replicas_wanted > 1 and any(
-        sum(replica.node_id not in unusable for replica in extent.replicas) < region.replicas_wanted
-        for extent in _needed_extents(region)
-    )
-
-
-def _needed_extents(region: Region) -> list[Extent]:
-    """What a ready array has lost was spare memory, which it replaces only when it grows."""
-    spare = region.lost_extents if region.state is RegionState.READY else ()
-    return [extent for extent in region.layout.extents() if extent.index not in spare]
-
-
-def _describe_region(state: State, region: Region) -> RegionOverview:
-    opened = [state.attachments.get(key) for key in region.attachment_ids[:_HOLDERS_MAX]]
-    holders = [f"{one.mode.value} by {one.holder}" for one in opened if one is not None]
-    if len(region.attachment_ids) > _HOLDERS_MAX:
-        holders.append(f"and {len(region.attachment_ids) - _HOLDERS_MAX} more")
+def _describe_region(state: State, region: Region, verdict: Verdict, sight: Sight) -> RegionOverview:
+    silent = silent_lenders(region, sight.down)
     return RegionOverview(
         name=region.name,
         array=None if region.array is None else str(region.array),
@@ -276,10 +256,14 @@ def _describe_region(state: State, region: Region) -> RegionOverview:
         extents_lost=len(region.lost_extents),
         extents_copied=len(region.copies),
         error=region.error,
-        holders=holders,
+        holders=describe_holders(state, region.attachment_ids),
         faults_per_s=0.0,
         local_bytes=0,
-        is_degraded=_is_degraded(region, frozenset()),
+        silent=list(silent),
+        unreachable=verdict.condition == "unreachable" if silent else None,
+        is_degraded=verdict.condition == "degraded",
+        condition=verdict.condition,
+        reason=verdict.reason,
     )
 
 

@@ -5,10 +5,13 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from weft.api.ledger import LedgerInfo
-from weft.api.overview import CoordinatorOverview, EngineOverview, FailedJob, NodeOverview, RegionOverview
+from weft.api.overview import CoordinatorOverview, EngineOverview, FailedJob, NodeOverview
+from weft.model.health import Condition
 
 _NAMED_MAX: Final = 2
 """More names would push the consequences out of a line of 80 columns."""
+_WORDS: Final = {"lost": "with lost data", "unknown": "of unknown health"}
+_TROUBLES: Final = (*_WORDS.values(), "degraded", "failed", "unavailable", "unreachable", "unresponsive")
 
 
 def coordinator_troubles(coordinators: Sequence[CoordinatorOverview]) -> list[str]:
@@ -36,16 +39,14 @@ def machine_troubles(nodes: Sequence[NodeOverview]) -> list[str]:
 
 
 def other_troubles(
-    regions: Iterable[RegionOverview],
+    conditions: Iterable[Condition],
     failed: Sequence[FailedJob],
     engines: Iterable[EngineOverview],
     ledger: LedgerInfo,
     objects_unavailable: int,
 ) -> list[str]:
     """The data that cannot be used or lacks replicas, failed jobs, and the engines and log replicas that are down."""
-    counts = Counter(
-        ("region", "degraded" if one.is_degraded and one.condition == "ready" else one.condition) for one in regions
-    )
+    counts = Counter(("region", _WORDS.get(condition, condition)) for condition in conditions)
     counts["object", "unavailable"] = objects_unavailable
     counts["job", "failed"] = len(failed)
     counts.update(("engine", engine.state) for engine in engines)
@@ -53,7 +54,7 @@ def other_troubles(
     return [
         f"{count} {noun}{'s' * (count > 1)} {state}"
         for (noun, state), count in counts.items()
-        if count and state in ("damaged", "degraded", "failed", "unavailable", "unreachable", "unresponsive")
+        if count and state in _TROUBLES
     ]
 
 

@@ -1,7 +1,6 @@
 """The HTTP handlers for regions: plan, show, list, seal, delete."""
 
 from dataclasses import dataclass
-from typing import Final
 
 from msgspec import structs
 
@@ -10,6 +9,7 @@ from weft.api.endpoints import EndpointInfo, endpoint_to_body
 from weft.api.nodes import NodeMemoryInfo
 from weft.api.regions import ATTACH_MS_MAX, RegionBody, RegionDeleting, RegionInfo, RegionList, region_info
 from weft.api.server import Call
+from weft.coordinator.health.regions import TORN, Judge, Sight
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
@@ -33,9 +33,6 @@ from weft.model.node import Node
 from weft.model.region import SALVAGE_TORN, ExtentHeat, Region, RegionState, locate
 from weft.model.stripes import STRIPE_BYTES
 
-"""Nodes that an error names."""
-_TORN: Final = "a writer ended during a flush, so it mixes old and new pages"
-
 
 @dataclass
 class RegionHandlers:
@@ -50,6 +47,7 @@ class RegionHandlers:
     _changes: Changes
     _heat: PageHeat
     _repair: ObjectRepair
+    _judge: Judge
 
     async def plan_region(self, call: Call) -> RegionInfo:
         """POST /regions."""
@@ -75,25 +73,24 @@ class RegionHandlers:
             answer = await self._writer.submit(command, call.cause)
         (event,) = answer.events
         assert isinstance(event, RegionPlanned), "planning a region is one event"
-        return show_region(self._writer.state, self._current(name), self._faults, self._beats)
+        return self._show(name)
 
     async def show_region(self, call: Call) -> RegionInfo:
         """GET /regions/{name}, waiting while it is only planned."""
         name = parse_region_name(call.path["name"])
         existing_region(self._writer.state, name)
         await self._changes.until(lambda: not self._is_planned(name), call.query.wait_ms)
-        unusable = self._reachability.unusable()
-        return show_region(self._writer.state, self._current(name), self._faults, self._beats, unusable)
+        return self._show(name)
 
     async def list_regions(self, call: Call) -> RegionList:  # noqa: ARG002
         """GET /regions."""
         state = self._writer.state
         existing_cluster(state)
-        unusable = self._reachability.unusable()
+        unusable, sight = self._reachability.unusable(), self._judge.sight()
         lenders = [node for node in state.nodes.values() if can_lend(node, unusable)]
         regions = sorted(state.regions.values(), key=_by_name)
         return RegionList(
-            regions=[show_region(state, region, self._faults, self._beats, unusable) for region in regions],
+            regions=[self._judged(region, sight) for region in regions],
             lent_bytes=sum(node.lend_bytes for node in lenders),
             free_bytes=sum(node.free_bytes // STRIPE_BYTES * STRIPE_BYTES for node in lenders),
         )
@@ -132,7 +129,7 @@ class RegionHandlers:
             moving=held.movable,
             alone=dict(held.alone),
             copied=held.copied,
-            objects_alone=self._repair.replication.count_alone(node.node_id),
+            objects_alone=len(self._repair.replication.alone(self._judge.sight().down).get(node.node_id, ())),
         )
 
     async def seal_region(self, call: Call) -> RegionInfo:
@@ -143,25 +140,25 @@ class RegionHandlers:
         if region.generation and not region.sealed and not mapping_attachments(self._writer.state, region):
             await self._await_fence(name)  # Only then do lenders know whether the last writer has finished its flush.
             if is_torn(self._current(name), self._beats.reports):
-                message = f"region {name!r} is damaged: {_TORN}. {SALVAGE_TORN}"
+                message = f"region {name!r} is damaged: {TORN}. {SALVAGE_TORN}"
                 raise RegionNotReady(message, region=name, state="damaged")
         await self._writer.submit(SealRegion(name=name), call.cause)
         if self._current(name).array is not None:
             await self._await_fence(name)
-        return show_region(self._writer.state, self._current(name), self._faults, self._beats)
+        return self._show(name)
 
     async def unseal_region(self, call: Call) -> RegionInfo:
         """POST /regions/{name}/unseal."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
         await self._writer.submit(UnsealRegion(name=name), call.cause)
-        return show_region(self._writer.state, self._current(name), self._faults, self._beats)
+        return self._show(name)
 
     async def add_replicas(self, call: Call) -> RegionInfo:
         """POST /regions/{name}/replicas."""
         name = parse_region_name(call.path["name"])
         await self._writer.submit(AddReplicas(name=name, replicas=call.body.replicas), call.cause)
-        return show_region(self._writer.state, self._current(name), self._faults, self._beats)
+        return self._show(name)
 
     async def delete_region(self, call: Call) -> RegionDeleting:
         """DELETE /regions/{name}."""
@@ -175,6 +172,14 @@ class RegionHandlers:
             lambda: self._writer.state.regions.get(region.region_id) is None, call.query.wait_ms
         )
         return RegionDeleting(name=name, is_released=is_gone and self._is_released(region))
+
+    def _show(self, name: RegionName) -> RegionInfo:
+        return self._judged(self._current(name), self._judge.sight())
+
+    def _judged(self, region: Region, sight: Sight) -> RegionInfo:
+        condition, reason = self._judge.verdict(region, sight)
+        info = show_region(self._writer.state, region, self._faults, self._beats, sight.down)
+        return structs.replace(info, condition=condition, reason=reason)
 
     def _is_released(self, removed: Region) -> bool:
         """Whether all lenders have confirmed a target without a region. Its removal does not wait for silent ones."""
@@ -223,7 +228,7 @@ def show_region(
     attachments = [attachment for attachment in found if attachment is not None]
     info = region_info(region, attachments, faults.reports, faults.heat(region), silent_lenders(region, unusable))
     if is_torn(region, beats.reports):
-        return structs.replace(info, state="damaged", error=region.error or _TORN, interrupted_flush=True)
+        return structs.replace(info, state="damaged", error=region.error or TORN, interrupted_flush=True)
     return info
 
 

@@ -6,15 +6,15 @@ from functools import partial
 from typing import get_args
 
 from weft.api.overview import EngineOverview, EngineState
-from weft.coordinator.handlers.overview_rows import describe_failed_jobs, is_unreachable
+from weft.coordinator.handlers.overview_rows import describe_failed_jobs
+from weft.coordinator.health.regions import Judge
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
-from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.writer.writer import Writer
 from weft.model.constants import MIB
+from weft.model.health import Health
 from weft.model.node import Node, NodeStatus
-from weft.model.region import RegionState
 from weft.runtime.telemetry import Labels, Metrics
 
 
@@ -25,22 +25,28 @@ class TroubleMetrics:
         self,
         writer: Writer,
         beats: Heartbeats,
-        reachability: Reachability,
+        judge: Judge,
         faults: Faults,
         observations: NodeObservations,
         engines: Callable[[], list[EngineOverview]],
     ) -> None:
         self._writer = writer
         self._beats = beats
-        self._reachability = reachability
+        self._judge = judge
         self._faults = faults
         self._observations = observations
         self._engines = engines
 
     def register(self, metrics: Metrics) -> None:
         """Add the gauges to the coordinator's metrics."""
-        metrics.gauge("weft_regions_damaged", "Regions that have lost data.", self._damaged)
-        metrics.gauge("weft_regions_unreachable", "Regions with a part only on unreachable lenders.", self._unreachable)
+        regions: dict[str, tuple[str, Health]] = {
+            "damaged": ("Regions that have lost data.", "lost"),
+            "unreachable": ("Regions with a part only on unreachable lenders.", "unreachable"),
+            "degraded": ("Regions with fewer reachable replicas than they should have.", "degraded"),
+            "unknown": ("Regions with a lender that has not reported to this writer.", "unknown"),
+        }
+        for name, (help_text, health) in regions.items():
+            metrics.gauge(f"weft_regions_{name}", help_text, partial(self._count_regions, health))
         metrics.gauge(
             "weft_jobs_failed",
             "Jobs of weft run that exited in the last 10 minutes with lost or unreachable memory.",
@@ -58,13 +64,8 @@ class TroubleMetrics:
         for name, (help_text, read) in sizes.items():
             metrics.gauges(f"weft_node_{name}_bytes", help_text, ("node_id",), partial(self._of_live_lenders, read))
 
-    def _damaged(self) -> int:
-        return sum(region.state == RegionState.DAMAGED for region in self._writer.state.regions.values())
-
-    def _unreachable(self) -> int:
-        unusable = self._reachability.unusable()
-        regions = self._writer.state.regions.values() if unusable else ()
-        return sum(region.state != RegionState.DELETING and is_unreachable(region, unusable) for region in regions)
+    def _count_regions(self, health: Health) -> int:
+        return self._judge.conditions().count(health)
 
     def _engines_by_state(self) -> Mapping[Labels, float]:
         counts = Counter(engine.state for engine in self._engines())
@@ -76,11 +77,10 @@ class TroubleMetrics:
         return [node for node in nodes if node.lend_bytes or node.reserved_bytes or self._count(node, "lend_bytes_max")]
 
     def _up(self) -> Mapping[Labels, float]:
-        unusable = self._reachability.unusable()
-        return {
-            (node.node_id,): node.status is not NodeStatus.OFFLINE and node.node_id not in unusable
-            for node in self._lenders()
-        }
+        """A lender that has not reported to this writer has no series."""
+        sight = self._judge.sight()
+        known = (node.node_id for node in self._lenders() if node.node_id not in sight.unheard)
+        return {(node_id,): node_id not in sight.down for node_id in known}
 
     def _of_live_lenders(self, read: Callable[[Node], int | None]) -> Mapping[Labels, float]:
         silent = self._beats.silent()

@@ -48,11 +48,15 @@ class ExtentExchange:
             region = draft.regions.get(region_id)
             holders = () if region is None else (replica.node_id for replica in region.holders())
             for node_id in sorted(self._listed_for.pop(region_id, set()).union(holders)):
-                if (exchange := self._nodes.get(node_id)) is not None:
-                    exchange.changed[region_id] = next(self._serials)
+                self.list_again(region_id, node_id)
         for node_id in draft.nodes.changed:
             if node_id not in draft.nodes:
                 self._nodes.pop(node_id, None)
+
+    def list_again(self, region_id: RegionId, node_id: NodeId) -> None:
+        """Have a node's next reply include a region."""
+        if (exchange := self._nodes.get(node_id)) is not None:
+            exchange.changed[region_id] = next(self._serials)
 
     def complete(
         self,
@@ -104,6 +108,6 @@ class ExtentExchange:
         mark = BeatMark(term=state.generations.first, report=report_serial, target=next(self._serials))
         # The source of a copy follows the reports of other nodes, so every reply has it.
         for held in listed:
-            if held.copy is not None and (exchange := self._nodes.get(node_id)) is not None:
-                exchange.changed[held.region.region_id] = next(self._serials)
+            if held.copy is not None:
+                self.list_again(held.region.region_id, node_id)
         return mark

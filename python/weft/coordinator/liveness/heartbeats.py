@@ -96,6 +96,7 @@ class Heartbeats:
         self._reports: dict[NodeId, LenderReport] = {}
         self._heard_at_ms: dict[NodeId, int] = {}
         self._offline: set[NodeId] = set()
+        self._unheard: set[NodeId] = set()
         self._avoided: set[NodeId] = set()
         self._known_at_ms: dict[RegionId, int] = {}
         self._awaiting: dict[RegionId, None] = {}
@@ -125,12 +126,23 @@ class Heartbeats:
         for node in self._writer.state.nodes.values():
             if node.is_watched:
                 self._heard_at_ms[node.node_id] = now_ms
+                self._unheard.add(node.node_id)
         self._verdict = (-1, NO_VERDICT)
 
     @property
     def heard(self) -> Mapping[NodeId, LastHeartbeat]:
         """The latest heartbeat of each node."""
         return self._heard
+
+    @property
+    def unheard(self) -> frozenset[NodeId]:
+        """The nodes that should send heartbeats, and have sent none in this term."""
+        return frozenset(self._unheard)
+
+    @property
+    def offline(self) -> frozenset[NodeId]:
+        """The nodes that the log has as offline."""
+        return frozenset(self._offline)
 
     @property
     def avoided(self) -> frozenset[NodeId]:
@@ -246,6 +258,7 @@ class Heartbeats:
             await writer.submit(command, internal_cause(f"beat:{node_id}"))
             node = existing_node(writer.state, node_id)
         self._mark_heard(node_id)
+        self._unheard.discard(node_id)
         self._changes.notice_beat(node_id)
         return node
 
@@ -292,6 +305,7 @@ class Heartbeats:
         (self._avoided.add if lending.avoided else self._avoided.discard)(node_id)
         self._heard[node_id] = LastHeartbeat(report, counters, self._clock.monotonic_ms(), earlier, lending)
         self._mark_heard(node_id)
+        self._unheard.discard(node_id)
         self._changes.notice_beat(node_id)
         await self._settle(node_id, report)
         # Checked again: the rest of the heartbeat must not be stored for a node that has been removed meanwhile.
@@ -455,6 +469,7 @@ class Heartbeats:
         self._avoided.discard(node_id)
         self._heard_at_ms.pop(node_id, None)
         self._offline.discard(node_id)
+        self._unheard.discard(node_id)
         self._release(node_id, Ended.CHANGED)
 
     def _release(self, node_id: NodeId, why: Ended) -> None:

@@ -14,7 +14,7 @@ that want three copies, a plan looks at one group instead of at every object.
 When a node comes or goes, only the objects it holds are checked again.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from enum import IntEnum, auto
 from heapq import merge
 from itertools import islice
@@ -76,6 +76,8 @@ class Replication:
         self._nodes = nodes
         self._rows: dict[ObjectHash, StoredObject] = {}
         self._held: dict[NodeId, dict[ObjectHash, None]] = {}
+        self._single: dict[NodeId, dict[ObjectHash, None]] = {}
+        """The objects that have only one copy, by its node."""
         self._groups: dict[Need, dict[int, dict[_Key, _Group]]] = {need: {} for need in Need}
         self._group_of: dict[ObjectHash, _Group] = {}
         self._counts = dict.fromkeys(Need, 0)
@@ -100,6 +102,12 @@ class Replication:
             self._all.add(object_hash)
         elif was_listed and not is_listed:
             self._all.remove(object_hash)
+        if before is not None and was_listed and len(before.replicas) == 1:
+            del self._single[before.replicas[0]][object_hash]
+            if not self._single[before.replicas[0]]:
+                del self._single[before.replicas[0]]
+        if found is not None and is_listed and len(found.replicas) == 1:
+            self._single.setdefault(found.replicas[0], {})[object_hash] = None
         holders_before = () if before is None else (*before.replicas, *before.left)
         holders = () if found is None else (*found.replicas, *found.left)
         if holders != holders_before:
@@ -125,15 +133,23 @@ class Replication:
         """The objects that a node holds, or took along when it left the cluster, according to the log."""
         return self._held.get(node_id, ())
 
-    def count_alone(self, node_id: NodeId) -> int:
-        """The number of objects of which this node has the only copy that is online."""
-        rows = (self._rows[object_hash] for object_hash in self.held_by(node_id))
-        return sum(
-            not found.deleting
-            and node_id in found.replicas
-            and not any(other in self._nodes for other in found.replicas if other != node_id)
-            for found in rows
-        )
+    def has_single(self, node_id: NodeId) -> bool:
+        """Whether a node has the only copy of an object."""
+        return node_id in self._single
+
+    def relies_on(self, node_id: NodeId) -> bool:
+        """Whether a node holds copies that are taken for online."""
+        return node_id in self._nodes and node_id in self._held
+
+    def alone(self, down: Collection[NodeId]) -> dict[NodeId, Collection[ObjectHash]]:
+        """For each node, the objects of which all other copies, if there are any, are on these nodes."""
+        shared: dict[NodeId, dict[ObjectHash, None]] = {}
+        for found in (self._rows[object_hash] for node_id in down for object_hash in self.held_by(node_id)):
+            others = [node_id for node_id in found.replicas if node_id not in down]
+            if not found.deleting and len(found.replicas) > 1 and len(others) <= 1:
+                for node_id in others or found.replicas:
+                    shared.setdefault(node_id, {})[found.object_hash] = None
+        return {**self._single, **{node_id: self._single.get(node_id, {}) | more for node_id, more in shared.items()}}
 
     def count_unavailable(self, looked_at_max: int) -> int:
         """How many of the first absent objects had a copy. The others are still being uploaded."""

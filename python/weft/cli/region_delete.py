@@ -1,0 +1,107 @@
+"""`weft region delete`: deletes items by name, or by their owner and last use."""
+
+import re
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+import click
+
+from weft.api.client.own_actor import own_actor
+from weft.api.items import Item
+from weft.cli.connection import json_option, with_cluster
+from weft.cli.item_tables import item_table
+from weft.cli.output import console, print_json
+from weft.client.cluster import Cluster
+from weft.client.regions.deletion import fence_deleted
+from weft.model.errors import RegionInUse, RegionNotFound
+from weft.model.wording import format_count, name_some
+from weft.runtime.command_failed import CommandFailed
+
+_SPAN: Final = re.compile(r"([1-9][0-9]{0,5}) ?([hdw])")
+_UNIT_HOURS: Final = {"h": 1, "d": 24, "w": 168}
+_HOUR_MS: Final = 3_600_000
+
+
+def _parse_span(_context: click.Context, _parameter: click.Parameter, text: str | None) -> int:
+    if text is None:
+        return 0
+    if (found := _SPAN.fullmatch(text.strip().lower())) is None:
+        raise click.BadParameter(f"{text!r} is not a whole number of hours, days or weeks, such as 12h, 7d or 4w")
+    return int(found[1]) * _UNIT_HOURS[found[2]] * _HOUR_MS
+
+
+@click.command("delete")
+@click.argument("names", nargs=-1, metavar="[NAME]...")
+@click.option("--user", help="Delete what this user has created.")
+@click.option(
+    "--unused-for", "unused_ms", metavar="TIME", callback=_parse_span, help="Delete what was not used for, say, 7d."
+)
+@click.option("--yes", is_flag=True, help="Do not ask before deleting another user's data.")
+@click.option("--force", is_flag=True, help="Close attachments first; their unflushed writes are lost.")
+@with_cluster
+@json_option
+def delete_regions(
+    names: Sequence[str], user: str | None, unused_ms: int, yes: bool, force: bool, cluster: Cluster, as_json: bool
+) -> None:
+    """Delete regions, arrays, shared values or the regions of a job, and return the memory to their lenders.
+
+    An item must match all of NAME, --user and --unused-for that are given.
+    """
+    if user == "" or not (names or user or unused_ms):
+        raise click.UsageError("say what to delete: one or more names, --user USER, or --unused-for TIME")
+    items, is_filtered = _select(cluster, names, user, unused_ms), bool(user or unused_ms)
+    own_user = own_actor().rpartition("@")[0]
+    # Whoever types a name knows what it is, even if no owner was reported.
+    foreign = [item for item in items if item.owner != own_user and (item.owner or not names)]
+    if not as_json and not items:
+        click.echo("nothing matches; `weft region list` shows the owners and last uses")
+    elif not as_json and (foreign or is_filtered or len(items) > 1):
+        console().print(item_table(items))
+    if foreign and not yes:
+        _confirm(items, foreign, may_ask=not as_json and sys.stdin.isatty())
+        items = _still_listed(items, _select(cluster, names, user, unused_ms))
+    # Attached ones first: if one is refused, the rest is untouched.
+    for item in sorted(items, key=lambda item: not item.holders):
+        _delete(cluster, item, force=force)
+        if as_json:
+            print_json({"status": "deleting", "name": item.name}, on_one_line=True)
+        else:
+            click.echo(f"region {item.name} is being deleted")
+
+
+def _select(cluster: Cluster, names: Sequence[str], user: str | None, unused_ms: int) -> list[Item]:
+    """Raises RegionNotFound if a name is unknown."""
+    named = {item.name: item for item in (cluster.ask(cluster.coordinator.item(name)).item for name in names)}
+    if not (user or unused_ms):
+        return list(named.values())
+    matching = cluster.ask(cluster.coordinator.items(user=user or "", unused_ms=unused_ms))
+    return [item for item in matching if not names or item.name in named]
+
+
+def _confirm(items: Sequence[Item], foreign: Sequence[Item], *, may_ask: bool) -> None:
+    owners = name_some({item.owner or "an unknown user" for item in foreign})
+    what = f"{name_some(item.name for item in foreign)} {'belongs' if len(foreign) == 1 else 'belong'} to {owners}"
+    if not may_ask:
+        raise CommandFailed(f"nothing was deleted: {what}; pass --yes to delete another user's data")
+    if not click.confirm(f"{what}. Delete {format_count(len(items), 'item')}?"):
+        raise CommandFailed("nothing was deleted")
+
+
+def _still_listed(confirmed: Sequence[Item], current: Sequence[Item]) -> list[Item]:
+    """While the question was open, items may have been used, or replaced by newer ones of the same name."""
+    before = {item.name: item for item in confirmed}
+    return [item for item in current if item.name in before and item.created_at == before[item.name].created_at]
+
+
+def _delete(cluster: Cluster, item: Item, *, force: bool) -> None:
+    for name in item.regions:
+        # The regions of a job end by themselves.
+        with suppress(RegionNotFound):
+            info = cluster.ask(cluster.coordinator.region(name))
+            try:
+                cluster.ask(cluster.coordinator.delete_region(name, force=force))
+            except RegionInUse as error:
+                raise CommandFailed(f"{error}; --force closes them and discards their unflushed writes") from error
+            fence_deleted(cluster, info)
