@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,6 @@ from harness.ports import free_port
 from harness.waiting import DEADLINE_S, wait_until
 from tests.browser import BrowserPage
 from tests.dashboard.pool import SECRET, TOKEN, picture, rows, wait_for_agreement
-from tests.process.encryption.test_tls import issue_certificate
 from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Child, Crew
 from weft.config.cluster_variables import OWN_SETTINGS
@@ -21,12 +21,21 @@ NGINX = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin") or ""
 pytestmark = [pytest.mark.process, pytest.mark.skipif(not NGINX, reason="no nginx here: apt-get install nginx-light")]
 
 
-def start_proxy(crew: Crew, ports: dict[str, int], certificate: dict[str, str]) -> None:
+def make_certificate(folder: Path) -> Path:
+    """A self-signed certificate for 127.0.0.1, with its key beside it."""
+    certificate = folder / "proxy.pem"
+    request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=weft -addext subjectAltName=IP:127.0.0.1"
+    files = ("-out", certificate, "-keyout", certificate.with_suffix(".key"))
+    subprocess.run([*request.split(), *files], check=True, capture_output=True)
+    return certificate
+
+
+def start_proxy(crew: Crew, ports: dict[str, int], certificate: Path) -> None:
     """Serve each URL from the coordinator on its port, with the settings of the manual's recipe."""
     rules = [f"{kind}_temp_path {crew.folder}/temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")]
     rules += [
-        f"access_log off; ssl_certificate {certificate['WEFT_TLS_CERT']};",
-        f"ssl_certificate_key {certificate['WEFT_TLS_KEY']};",
+        f"access_log off; ssl_certificate {certificate};",
+        f"ssl_certificate_key {certificate.with_suffix('.key')};",
         'proxy_http_version 1.1; proxy_set_header Connection ""; proxy_set_header Host $host; proxy_buffering off;',
     ]
     for url, port in ports.items():
@@ -53,11 +62,11 @@ def links(page: BrowserPage) -> list[str]:
 def test_pages_lead_to_the_writer(
     page: BrowserPage, nats_server: NatsServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    certificate = issue_certificate(tmp_path / "tls", "127.0.0.1")
-    monkeypatch.setenv("SSL_CERT_FILE", certificate["WEFT_TLS_CA"])
+    certificate = make_certificate(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
     ports = {f"https://127.0.0.1:{free_port()}": free_port() for _ in range(3)}
     first, *others = ports
-    journal = nats_server.journal("behind-tls")
+    journal = nats_server.journal("behind_tls")
     page.accept_any_certificate()
     with Crew({"WEFT_SECRET": SECRET}, without=OWN_SETTINGS) as crew:
         start_proxy(crew, ports, certificate)

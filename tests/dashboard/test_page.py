@@ -9,7 +9,7 @@ import weft
 from harness.journal_servers import NatsServer
 from harness.ports import free_port
 from tests.browser import BrowserPage
-from tests.dashboard.pool import picture, rows
+from tests.dashboard.pool import open_item, picture, rows
 from weft.cli.demo.cluster import start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 from weft.client import Client
@@ -21,6 +21,7 @@ pytestmark = pytest.mark.process
 
 TOKEN = "a token of the tests that is long enough".replace(" ", "-")
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
+JOB = "run/ada-7-0123abcd"
 ROWS = "document.querySelectorAll('#machine-rows tr').length"
 
 
@@ -126,18 +127,24 @@ def test_page_shows_a_job_in_place_of_its_regions_and_graphs_with_axes(page):
         url, token = start_coordinator(crew), http_token(secret.encode())
         start_node(crew, "ada", url, 16 << 20)
         with Client(url, token=token) as client:
-            client.plan_region(name="run/sort/1", size_bytes=4 << 20)
-            client.show_region("run/sort/1", wait_ms=10_000)
-            opened = client.open_attachment("run/sort/1", mode="exclusive", holder="ada:7")
-            job = {"name": "run/sort", "command": MARKUP, "budget_bytes": 1 << 30, "stalled": 0.5}
-            client.tell_faults("run/sort/1", opened.attachment_id, job=job)
+            job = {"name": JOB, "command": MARKUP, "budget_bytes": 1 << 30, "stalled": 0.5}
+            for region in (f"{JOB}/1", f"{JOB}/2"):
+                client.plan_region(name=region, size_bytes=4 << 20, temporary=True)
+                client.show_region(region, wait_ms=10_000)
+                opened = client.open_attachment(region, mode="exclusive", holder="ada:7")
+            client.tell_faults(region, opened.attachment_id, job=job)
         page.resize(390, 844)
         page.open(f"{url}/ui#token={token}")
         page.wait_for_text("#item-rows", "in use")
         cells = page.evaluate("[...document.querySelectorAll('#job-rows td span')].map((cell) => cell.textContent)")
         assert cells == [MARKUP, "1.0 GiB", "0 B", "0 B", "0 B", "50%"]
-        assert [(name, row["Kind"]) for name, row in rows(page, "item").items()] == [("run/sort", ["job", ""])]
+        assert [(name, row["Kind"]) for name, row in rows(page, "item").items()] == [(JOB, ["job", ""])]
         assert page.evaluate("document.querySelectorAll('img').length") == 0
+        open_item(page, JOB)
+        page.wait_for_text("#part-rows", f"{JOB}/2")
+        assert "Attached exclusive by ada:7" in page.text("#detail-text")
+        assert page.evaluate("document.querySelectorAll('img, b').length") == 0
+        picture(page, "job-phone")
         history = "{step_ms: 60000, faults_per_s: [0, 150, 300], bytes_per_s: [], held_bytes: [0]}"
         faults = "document.querySelectorAll('figure')[1]"
         labels, points = page.evaluate(

@@ -79,7 +79,7 @@ def test_every_view_begins_with_a_killed_lender(page: BrowserPage, monkeypatch: 
             page.open(f"{url}/ui#token={TOKEN}")
             page.wait_for("document.getElementById('state').textContent === 'live'")
 
-            busy = re.compile(r"features-of.*… +ready +8\.0 MiB +- +- +[\d.]+ [KMG]iB/s *")
+            busy = re.compile(r"features-of.*… +healthy +8\.0 MiB +- +- +[\d.]+ [KMG]iB/s *")
             wait_until(lambda: x[:9_000].size and any(map(busy.fullmatch, top.lines)))
             shows(top, r"^sales float64\[1048576\] ")
             shows(top, r"region published sales")

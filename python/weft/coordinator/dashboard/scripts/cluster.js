@@ -16,7 +16,7 @@ const showCluster = (cluster) => {
   const away = cluster.nodes - cluster.nodes_online;
   const presence = away ? `${away} not online` : "all online";
   showTile("nodes", String(cluster.nodes), cluster.nodes ? presence : "none yet");
-  showTile("memory", size(cluster.held_bytes), `of ${size(cluster.lent_bytes)} lent`);
+  showTile("memory", size(cluster.held_bytes), `of ${size(cluster.lent_bytes)} lent${away ? " by those online" : ""}`);
   showObjects(cluster, cluster.objects_condition ?? "unknown");
   const faultTime = cluster.fault_us_mean ? `${count(cluster.fault_us_mean)} µs each` : "none so far";
   showTile("faults", count(cluster.faults_per_s), faultTime);
