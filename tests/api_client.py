@@ -130,6 +130,7 @@ class FakeLender:
                 "index": extent["index"],
                 "state": state(extent),
                 "error": self.extent_error,
+                "used_at_ms": extent.get("used_at_ms", 0),
             }
             | ({"torn": self.torn} if self.torn else {})
             | ({"provisional": True} if self.provisional else {})

@@ -27,7 +27,7 @@ def test_doctor_says_ready_only_if_nothing_is_missing() -> None:
     fine = ok("memory", "8 GiB")
     coordinator, run = (missing(name, "no", meaning="", remedy="") for name in ("coordinator", "weft run"))
     assert conclusion([fine]) == "this machine is ready for Weft"
-    assert conclusion([fine, coordinator]).startswith("no cluster yet")
+    assert conclusion([fine, coordinator]).startswith("this machine supports regions, but cannot use a coordinator")
     assert conclusion([fine, run]).endswith("optional and missing: weft run")
     assert (
         conclusion([run, missing("userfaultfd", "no", meaning="", remedy="", needed=True)]) == "not ready: userfaultfd"

@@ -344,3 +344,11 @@ def test_coordinator_does_not_return_to_the_log_from_before_its_shared_journal(t
     monkeypatch.delenv("WEFT_JOURNAL")
     (tmp_path / "journal.sqlite.tail").touch()
     assert start()
+
+
+def test_interrupted_restart_is_not_called_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("weft.cli.up.running_pid", lambda _: os.getpid())
+    monkeypatch.setattr("weft.cli.up.become_member", lambda *_, **__: None)
+    monkeypatch.setattr("weft.cli.up.request_restart", lambda *_, **__: signal.raise_signal(signal.SIGINT))
+    result = CliRunner().invoke(weft, ["up", "--lend", "64MiB"])
+    assert (result.exit_code, "goes on" in result.output, "Aborted" in result.output) == (130, True, False)

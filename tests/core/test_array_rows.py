@@ -7,8 +7,7 @@ from contextlib import suppress
 import pytest
 
 from harness.core import core_with_lenders, replay
-from weft.api.regions import region_info
-from weft.coordinator.handlers.overview_rows import is_unreachable
+from weft.coordinator.health.regions import Sight, judge_region
 from weft.ledger.core.holdings import holds, target_extents
 from weft.ledger.core.region import existing_region
 from weft.ledger.core.snapshot import describe, restore
@@ -153,7 +152,5 @@ def test_lost_spare_memory_does_not_make_an_array_unreachable():
     layout = existing_region(core.state, "x").layout
     core.execute(commands.SettleExtents(region_id=region_id, layout_generation=layout.generation, error="silent"))
     region = existing_region(core.state, "x")
-    for extent, expected in zip(layout.extents(), (True, False), strict=True):
-        silent = [extent.primary.node_id]
-        assert region_info(region, [], silent=silent).is_unreachable == expected
-        assert is_unreachable(region, frozenset(silent)) == expected
+    for extent, expected in zip(layout.extents(), ("unreachable", "healthy"), strict=True):
+        assert judge_region(region, Sight(frozenset([extent.primary.node_id]), frozenset())).condition == expected

@@ -176,7 +176,7 @@ def test_reads_writes_and_refused_writes_share_a_lane(plugin: StrictPlugin) -> N
             reads.append(bytearray(SIZE))
             accepted.append(pair.peer.read(read_only, reads[-1]))
         for transfer in refused:
-            with pytest.raises(ExtentLost):
+            with pytest.raises(ExtentLost, match="deregistered this buffer"):
                 transfer.wait()
         assert [transfer.wait() for transfer in accepted] == [SIZE] * 24
         assert reads == [OLD] * 12

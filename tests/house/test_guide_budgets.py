@@ -21,6 +21,7 @@ WORDS_MAX = {
     "objects": 400,
     "transfers": 400,
     "operate": 900,
+    "lab": 500,
     "security": 500,
     "originals": 800,
 }

@@ -1,6 +1,6 @@
 """The tables of items, and of what a machine's failure would lose."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from rich.table import Table
@@ -16,13 +16,14 @@ _UNITS_MS: Final = (("d", 24 * _HOUR_MS), ("h", _HOUR_MS), ("min", 60_000))
 _NAMED_MAX: Final = 5
 
 
-def item_table(items: Sequence[Item], *, is_brief: bool = False) -> Table:
-    """A row for each item. The brief form fits into 80 columns."""
+def item_table(items: Sequence[Item], *, is_brief: bool = False, attached: Mapping[str, str] | None = None) -> Table:
+    """A row for each item. The brief form fits into 80 columns. `attached` says more than the holders of some."""
     details = () if is_brief else (">replicas", ">age", "attached")
     table = new_table("region", ">size", "state", "owner", ">last use", *details)
     for item in items:
         title, size = f"{item.name} {item.description}".strip(), format_size(item.size_bytes)
-        more = () if is_brief else (str(item.replicas), _span(item.age_ms), "\n".join(item.holders) or "-")
+        holders = (attached or {}).get(item.name) or "\n".join(item.holders) or "-"
+        more = () if is_brief else (str(item.replicas), _span(item.age_ms), holders)
         table.add_row(title, size, condition_words(item), item.owner or "-", _last_use(item), *more)
     return table
 

@@ -41,7 +41,8 @@ def list_regions(cluster: Cluster, as_json: bool) -> None:
     if as_json:
         print_json(structs.asdict(listed) | {"items": items})
     elif items:
-        console().print(item_table(items))
+        attached = {info.alias or info.name: _attachments(info) for info in listed.regions}
+        console().print(item_table(items, attached=attached))
         if risks := cluster.ask(cluster.coordinator.risks()).machines:
             console().print(risk_table(risks))
     else:
@@ -159,7 +160,7 @@ def _region_table(info: RegionInfo) -> Table:
         str(info.replicas),
         condition_words(info),
         _lenders(info),
-        "\n".join(_attached(attachment) for attachment in info.attachments) or "-",
+        _attachments(info) or "-",
     )
     return table
 
@@ -168,6 +169,10 @@ def _lenders(info: RegionInfo) -> str:
     names = sorted({replica.node_id for extent in _extents(info) for replica in extent.replicas})
     more = [f"{len(names) - _NAMED_MAX} more"] if len(names) > _NAMED_MAX + 1 else []
     return ", ".join([*names[: _NAMED_MAX if more else None], *more])
+
+
+def _attachments(info: RegionInfo) -> str:
+    return "\n".join(map(_attached, info.attachments))
 
 
 def _attached(attachment: AttachmentInfo) -> str:

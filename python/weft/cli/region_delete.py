@@ -60,7 +60,7 @@ def delete_regions(
     elif not as_json and (foreign or is_filtered or len(items) > 1):
         console().print(item_table(items))
     if foreign and not yes:
-        _confirm(items, foreign, may_ask=not as_json and sys.stdin.isatty())
+        _confirm(items, foreign, may_ask=not as_json and _has_terminal())
         items = _still_listed(items, _select(cluster, names, user, unused_ms))
     # Attached ones first: if one is refused, the rest is untouched.
     for item in sorted(items, key=lambda item: not item.holders):
@@ -69,6 +69,10 @@ def delete_regions(
             print_json({"status": "deleting", "name": item.name}, on_one_line=True)
         else:
             click.echo(f"region {item.name} is being deleted")
+
+
+def _has_terminal() -> bool:
+    return sys.stdin.isatty()
 
 
 def _select(cluster: Cluster, names: Sequence[str], user: str | None, unused_ms: int) -> list[Item]:

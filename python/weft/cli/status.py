@@ -34,6 +34,7 @@ from weft.config import join_address
 from weft.dataplane.transport_selection import format_transport
 from weft.model.errors import ChainNotFound, ClusterNotFound, Failed, Unavailable
 from weft.model.sizes import format_size
+from weft.model.url_redaction import redact
 from weft.model.wording import format_count
 
 
@@ -130,8 +131,12 @@ def _print(shown: Status, url: str, *, peers: bool) -> None:
     if shown.chain is not UNSET:
         out.print(member_table(shown.chain))
         out.print(describe_margin(shown.chain))
-    elif shown.coordinators:
+    elif len(shown.coordinators) > 1:
         out.print(_coordinator_table(shown.coordinators))
+    elif shown.coordinators:
+        (only,) = shown.coordinators
+        on_machine = f", on {', '.join(only.nodes)}" if only.nodes else ""
+        out.print(f"coordinator: {only.address or redact(url)}{on_machine}", soft_wrap=True)
     out.print(_node_table(shown))
     protection = describe_protection(url, shown.cluster, shown.endpoints)
     for trouble in (protection.summary, *protection.gaps, *troubles(shown.cluster), *given_back(shown.cluster)):

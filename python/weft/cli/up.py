@@ -10,7 +10,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import signal
 import click
+from click.exceptions import Exit
 from msgspec import structs
 
 from weft import config
@@ -174,7 +176,11 @@ def _change_running(
     if restart or (flags.lend is not None and changes_settings(directory, flags)):
         if restart and (config.read_machine(directory) or config.MachineSettings()).coordinator is None:
             check_coordinator(pid)
-        request_restart(pid, flags.lend, everything=restart)
+        try:
+            request_restart(pid, flags.lend, everything=restart)
+        except KeyboardInterrupt:
+            click.echo("\nweft: a restart that has begun goes on; `weft status` shows its result", err=True)
+            raise Exit(128 + signal.SIGINT) from None
         # Without the command to join, which has the secret: a service manager logs this.
         lent = "" if flags.lend is None else f" with --lend {flags.lend}"
         click.echo(f"weft has restarted{lent}, and kept its lent memory")

@@ -162,7 +162,7 @@ class Cache(Closeable):
         ...     cache.write("answer", b"42"), cache.read("answer"), cache.read("question")
         (True, bytearray(b'42'), None)
         """
-        (size_bytes,) = self._link.call(lambda client: client.sizes([key], is_strict=True))
+        (size_bytes,) = self._link.call(lambda client: client.sizes_to_read([key]))
         if size_bytes is None:
             return None
         block = bytearray(size_bytes)

@@ -46,3 +46,10 @@ ALLOW_PAGE_FAULTS: Final = (
     "sudo sysctl --load /etc/sysctl.d/60-weft.conf"
 )
 """Lets every user of this machine serve page faults, also those of system calls, from now on and after a restart."""
+
+
+def rename_remedy(lend_bytes: int | None) -> str:
+    """For two processes with one node's name. A pager does not say what it lends, and a member lends nothing."""
+    if lend_bytes is None:
+        return "give each pager its own node_id"
+    return "choose another name with --name NAME" + ("" if lend_bytes else ", or in `Cluster.join`")

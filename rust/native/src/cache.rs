@@ -85,6 +85,11 @@ impl CacheClient {
         Ok(py.detach(|| self.0.sizes(&blocks, is_strict)))
     }
 
+    fn sizes_to_read(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<Vec<Option<u64>>> {
+        let blocks = keyed(&keys, None)?;
+        Ok(py.detach(|| self.0.sizes_to_read(&blocks)))
+    }
+
     fn touch(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<()> {
         let blocks = keyed(&keys, None)?;
         py.detach(|| self.0.touch(&blocks));

@@ -67,6 +67,11 @@ impl Advert {
         format!("buffer-{buffer:016x}")
     }
 
+    /// The inverse of [`region_id`](Self::region_id); `None` for the id of a region.
+    pub fn buffer_of(region_id: &str) -> Option<u64> {
+        region_id.strip_prefix("buffer-").and_then(|number| u64::from_str_radix(number, 16).ok())
+    }
+
     /// The grant for a range, before it is signed. The content follows from the cluster and these numbers; only a
     /// holder of the key can sign it.
     pub fn grant_for(cluster_id: [u8; 16], buffer: u64, writable: bool, expires_at_ms: u64) -> Grant {

@@ -462,3 +462,24 @@ def test_commands_load_and_save(pool: Pool, tmp_path: Path) -> None:
     pool.command("region", "save", "grid", str(tmp_path / "raw"))
     pool.command("region", "load", str(tmp_path / "raw"), "again")
     assert_same(pool.cluster.array("again")[...], GRID)
+
+
+def test_data_may_be_a_dataset_of_vectors(pool: Pool, tmp_path: Path) -> None:
+    h5py, expected = pytest.importorskip("h5py", reason="`make test-arrays` installs it"), np.arange(6e4).reshape(2, -1, 3)
+    with h5py.File(tmp_path / "a.h5", "w") as file:
+        vectors = file.create_dataset("vectors", shape=expected.shape[:2], dtype=np.dtype(("f8", 3)))
+        vectors[...] = expected
+        np.testing.assert_array_equal(pool.cluster.array("x", data=vectors)[...], expected, strict=True)
+
+
+def test_data_may_be_a_slice_of_a_tensorstore(pool: Pool) -> None:
+    tensorstore = pytest.importorskip("tensorstore", reason="`make test-arrays` installs it")
+    grid = np.arange(6e4).reshape(20, -1)
+    x = pool.cluster.array("x", data=tensorstore.array(grid)[15:5:-1])
+    np.testing.assert_array_equal(x[...], grid[15:5:-1], strict=True)
+
+
+def test_sparse_data_is_refused(pool: Pool) -> None:
+    sparse = pytest.importorskip("scipy.sparse", reason="`make test-arrays` installs it")
+    with pytest.raises(errors.BadArgument, match=r"sparse.*toarray"):
+        pool.cluster.array("x", data=sparse.csr_array(np.eye(3)))

@@ -181,7 +181,8 @@ def test_commands_and_metrics_show_counts(pool: Pool, cache: weft.Cache) -> None
 
     assert "at most 16.0 MiB, on 2 machines" in command("cache", "create", cache.name, "--size", "16MiB")
     cache.put(KEYS[:3], [b"x"] * 3)
-    cache.exists(KEYS[:4])
+    cache.exists(KEYS[:2])
+    assert [cache.read(key) for key in KEYS[2:4]] == [b"x", None]
     wait_until(lambda: (counts := pool.cluster.caches()[0].counts).hits + counts.misses == 4)
     assert re.search(r"tests/cache +16.0 MiB +12.0 KiB +3 +3 +1 +75% +0 +\d+ s", command("status").replace("│", ""))
     assert json.loads(command("cache", "list", "--json"))["caches"][0]["counts"]["blocks"] == 3

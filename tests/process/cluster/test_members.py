@@ -1,6 +1,10 @@
 """Members: programs that join the cluster as named nodes and leave it."""
 
+import os
 import secrets
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
 from collections.abc import Iterator
 
 import pytest
@@ -49,6 +53,38 @@ def test_member_registers_and_leaves(founded: weft.Cluster) -> None:
         assert (record.tcp_addr, record.tcp_port) == member.endpoint.address
     assert founded.describe().members == []
     member.close()
+
+
+EXITING = """
+import os, sys, weft
+cluster = weft.connect(sys.argv[1])
+member = cluster.join("a")
+if not os.fork():
+    sys.exit()
+os.wait()
+print(len(cluster.describe().members), flush=True)
+eval(sys.argv[2])
+"""
+
+
+@pytest.mark.parametrize("ending", ["None", "os._exit(0)"])
+def test_member_leaves_when_its_program_exits(founded: weft.Cluster, ending: str) -> None:
+    environment = os.environ | {"WEFT_SECRET": founded.secret.decode()}
+    command = [sys.executable, "-c", EXITING, founded.url, ending]
+    assert subprocess.check_output(command, env=environment, timeout=60) == b"1\n", "a child removes nothing"
+    assert founded.describe().members == []
+
+
+def test_member_waits_for_a_peer_to_join(founded: weft.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    with founded.join("a") as member, ThreadPoolExecutor() as threads:
+        with pytest.raises(EndpointNotFound):
+            member.peer("late", timeout=0.2)
+        lookups, refresh = [], member._refresh_records
+        monkeypatch.setattr(member, "_refresh_records", lambda: lookups.append(refresh()) or lookups[-1])
+        waiting = threads.submit(member.peer, "late", timeout=60)
+        wait_until(lambda: len(lookups) > 1)
+        with founded.join("late"):
+            assert waiting.result().name == "late"
 
 
 def test_member_asks_again_for_endpoints_that_a_follower_lacked(

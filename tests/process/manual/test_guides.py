@@ -20,12 +20,12 @@ from weft.jobs.swap.control_group import new_group
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
-WITHOUT_CLUSTER = ("start", "originals")
+WITHOUT_CLUSTER = ("start", "lab", "originals")
 """These guides begin on idle machines. The others begin after `weft up` on each."""
 REPORTS = ("weft status", "weft cache list", "weft region list", "weft region show")
 """These show what nodes report in their heartbeats, so they are repeated until they match."""
 REPORTS_LAG_S = 15.0
-FAILURES = ("Killed", "weft: the coordinator at")
+FAILURES = ("Killed", "weft: the coordinator at", "weft: bob has a quota")
 """How the output of each command that is meant to fail begins."""
 JOIN = re.compile(r"--join (\S+)")
 
@@ -72,6 +72,9 @@ def replay(guide: Path, folder: Path) -> Iterator[tuple[Step, int, str]]:
             for host in hosts[1:]:
                 host.run("weft", "up", "--lend", "2GiB", "--join", invitation)
         typed_at["ada"].type("console", f"export TMPDIR={hosts[0].home}")
+        for name, terminal in typed_at.items():
+            # Everything runs as root, and each machine has the name of its user.
+            terminal.type("console", f"export SUDO_USER={name}")
         for step in steps_of(text):
             terminal = typed_at[step.machine]
             prepare(step, terminal, hosts[names.index(step.machine)], stack)

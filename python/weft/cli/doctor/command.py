@@ -78,7 +78,7 @@ def conclusion(findings: list[Finding]) -> str:
     if _WRITES in absent:
         return f"this machine supports regions, but its cluster cannot write (see above){rest}"
     if "coordinator" in absent:
-        return f"no cluster yet: this machine supports regions, but cannot use a coordinator (see above){rest}"
+        return f"this machine supports regions, but cannot use a coordinator (see above){rest}"
     return f"regions, caches and objects work on this machine{rest}"
 
 

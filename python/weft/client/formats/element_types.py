@@ -112,6 +112,8 @@ def numpy_dtype(dtype: Any) -> np.dtype[Any]:
     """As `numpy.dtype`, also for a dtype of PyTorch, and for a name such as "bfloat16"."""
     if type(dtype).__module__ == "torch":
         dtype = str(dtype).removeprefix("torch.")
+    elif type(dtype).__module__ == "tensorstore":
+        dtype = dtype.numpy_dtype
     if isinstance(dtype, str) and re.fullmatch(_ML_NAME, dtype):
         try:
             import_module("ml_dtypes")

@@ -32,25 +32,31 @@ def sliceable_source(data: Any, target: np.dtype[Any] | None = None) -> BlockSou
 
     A value without those attributes, such as a list, is converted by NumPy first.
     """
+    if hasattr(data, "nnz"):
+        raise BadArgument("the data is a sparse array, and Weft's are dense; pass data.toarray() or data.todense()")
+    if type(data).__module__ == "tensorstore":
+        data = data.translate_to[0] if data.ndim else data  # A slice keeps the coordinates of the whole.
     if not all(hasattr(data, name) for name in ("shape", "dtype", "__getitem__")) or _is_labelled(data):
         data = np.asarray(data)
     try:
         shape = tuple(map(operator.index, data.shape))
     except TypeError:
         raise BadArgument(f"the data has the shape {data.shape}; compute its unknown lengths first") from None
-    dtype = numpy_dtype(data.dtype)
+    # As in NumPy, the axes of a subarray dtype follow the others. Such data is indexed by its own axes only.
+    dtype, own_ndim = numpy_dtype(data.dtype), len(shape)
+    dtype, shape = dtype.base, shape + dtype.shape
     chunk, count = _chunk_shape(data, shape), block_count(dtype)
     if chunk is not None:
         count = min(count, _CHUNKS_MAX * math.prod(max(1, min(pair)) for pair in zip(chunk, shape, strict=True)))
     lengths = block_shape(shape, count, chunk)
-    first = [_read(data, index) for index in islice(block_indices(shape, lengths), 1)]
+    first = [_read(data, index, own_ndim) for index in islice(block_indices(shape, lengths), 1)]
     # A packed netCDF variable has the dtype of its stored integers, and its slices are floats.
     if first and not np.can_cast(first[0].dtype, dtype):
         dtype = first[0].dtype
 
     def blocks() -> Iterator[Block]:
         for index in block_indices(shape, lengths):
-            block = first.pop() if first else _read(data, index)
+            block = first.pop() if first else _read(data, index, own_ndim)
             if target is None and not np.can_cast(block.dtype, dtype):
                 raise BadArgument(f"the data has slices of {dtype} and of {block.dtype}; pass a dtype that holds both")
             yield index, _unmasked(block, dtype if target is None else target)
@@ -58,11 +64,13 @@ def sliceable_source(data: Any, target: np.dtype[Any] | None = None) -> BlockSou
     return BlockSource(shape, dtype, blocks)
 
 
-def _read(data: Any, index: Index) -> NDArray[Any]:
-    found = data[index]
+def _read(data: Any, index: Index, own_ndim: int) -> NDArray[Any]:
+    found = data[index[:own_ndim]]
     # Dask's conversion to an `ndarray` drops masks.
     found = numpy_value(found.compute() if hasattr(type(found), "__dask_graph__") else found)
     block = np.asanyarray(found, None if hasattr(found, "dtype") else numpy_dtype(data.dtype))
+    if own_ndim < len(index):
+        block = block[..., *index[own_ndim:]]
     if block.shape != shape_of(index):
         raise BadArgument(f"a slice of the data has the shape {block.shape}, not {shape_of(index)}")
     return block

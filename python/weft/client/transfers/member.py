@@ -13,12 +13,14 @@ One thread sends heartbeats. The other switches transports and checks this proce
 unavailable, chosen transports stay in use, and broken connections continue over TCP.
 """
 
+import atexit
 import contextlib
 import heapq
 import logging
 import os
 import socket
 import threading
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -30,6 +32,7 @@ from weft.client.connection.announced_address import choose_addresses, find_host
 from weft.client.connection.endpoint import transport_settings
 from weft.client.connection.security import rdma_choice
 from weft.client.connection.session import Session
+from weft.client.regions import worker_exit
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports, TransportReport
 from weft.dataplane.rdma import OFF, RDMA_CHECK_MS, RdmaRecord, prepare_rdma
@@ -38,6 +41,7 @@ from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS, RegisteredEnd
 from weft.model.constants import ERROR_LENGTH_MAX
 from weft.model.durations import required_timeout_in_ms, timeout_in_ms
 from weft.model.errors import (
+    Closed,
     ClusterNotFound,
     IncarnationRetired,
     Misconfigured,
@@ -58,6 +62,7 @@ _PAUSE_FIRST_S: Final = 0.1
 _PAUSE_LONGEST_S: Final = 5.0
 # How long `close` waits for a busy thread. Both are daemons and may outlive it.
 _STOP_S: Final = 1.0
+_JOIN_CHECK_S: Final = 0.1
 # A member of a large cluster asks for up to this many records one by one. With more peers, it follows all changes.
 _FOLLOWED_MAX: Final = 8
 
@@ -95,6 +100,9 @@ class Member(Closeable):
         """The nodes that this member has dealt with. In a large cluster, it follows only their records."""
         self._is_large = False
         self._refreshing = threading.Lock()
+        self._process_id = os.getpid()
+        self._is_retired = False
+        """Whether the name is another process's by now."""
         self._stopped = threading.Event()
         self._news = threading.Event()
         self._threads = [
@@ -115,7 +123,8 @@ class Member(Closeable):
 
         Args:
             name: The name with which that node joined.
-            timeout: How many seconds connecting may take.
+            timeout: How many seconds to wait for that node to join, and then for the connection. Without it, the node
+                must have joined already.
 
         Raises:
             EndpointNotFound: No such node has registered an endpoint.
@@ -125,10 +134,16 @@ class Member(Closeable):
         ...     member.peer("prefill").name
         'prefill'
         """
+        timeout_ms = timeout_in_ms(timeout)
+        deadline_s = time.monotonic() + (timeout or 0)
         self._note_peer(name)
-        if not self._transports.knows(name):
+        while not self._transports.knows(name):
             self._refresh_records()
-        return self._transports.peer(name, timeout_ms=timeout_in_ms(timeout))
+            if self._transports.knows(name) or (left_s := deadline_s - time.monotonic()) <= 0:
+                break
+            if self._stopped.wait(min(_JOIN_CHECK_S, left_s)):
+                raise Closed(f"member {self.name} was closed while it waited for {name}")
+        return self._transports.peer(name, timeout_ms=timeout_ms)
 
     def accept(self, *, timeout: float) -> Peer | None:
         """Wait for a node to connect, and return the connection to it.
@@ -182,10 +197,8 @@ class Member(Closeable):
         """Leave the cluster and close all connections; in-flight transfers fail with `Closed`. Idempotent."""
         if self._stopped.is_set():
             return
-        self._stopped.set()
-        self._news.set()
-        with contextlib.suppress(WeftError):
-            self._session.ask(self._coordinator.leave(self.name, _TIMEOUT_S))
+        atexit.unregister(self._exit)
+        self._leave()
         for thread in self._threads:
             if thread.is_alive() and thread is not threading.current_thread():
                 thread.join(_STOP_S)
@@ -197,6 +210,20 @@ class Member(Closeable):
         self._refresh_records()
         for thread in self._threads:
             thread.start()
+        atexit.register(self._exit)
+        worker_exit.remember(self._stopped, self._exit)
+
+    def _exit(self) -> None:
+        """A program may end without `close`. A forked child must not remove its parent's node."""
+        if os.getpid() == self._process_id and not self._stopped.is_set():
+            self._leave()
+
+    def _leave(self) -> None:
+        self._stopped.set()
+        self._news.set()
+        if not self._is_retired:
+            with contextlib.suppress(WeftError):
+                self._session.ask(self._coordinator.leave(self.name, _TIMEOUT_S))
 
     def _register(self) -> None:
         """Join the cluster and register the endpoint, even if the name exists from an earlier run."""
@@ -277,6 +304,7 @@ class Member(Closeable):
                 self._beat(wait_ms)
             except IncarnationRetired as error:
                 _log.error("another process uses the name %s now; existing connections stay: %s", self.name, error)
+                self._is_retired = True
                 return
             except WeftError as error:
                 if not self._stopped.is_set():

@@ -10,7 +10,7 @@ from weft.model.health import Condition
 
 _NAMED_MAX: Final = 2
 """More names would push the consequences out of a line of 80 columns."""
-_WORDS: Final = {"lost": "with lost data", "unknown": "of unknown health"}
+_WORDS: Final = {"lost": "damaged", "unknown": "of unknown health"}
 _TROUBLES: Final = (*_WORDS.values(), "degraded", "failed", "unavailable", "unreachable", "unresponsive")
 
 

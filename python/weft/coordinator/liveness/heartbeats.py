@@ -44,6 +44,7 @@ from weft.model.events import (
 from weft.model.ids import Generation, Incarnation, NodeId, RegionId
 from weft.model.node import Node, NodeStatus
 from weft.model.region import Replica
+from weft.model.remedy import rename_remedy
 from weft.runtime.interfaces import Clock
 
 BEATS_PER_S_MAX: Final = 1_000
@@ -279,7 +280,7 @@ class Heartbeats:
         is_pager = lend_bytes is None and node.lend_bytes > 0 and report.incarnation not in node.retired
         if node.incarnation not in (None, report.incarnation) and (node_id in self._waiting or is_pager):
             raise IncarnationRetired(
-                f"a node named {node_id} is already running; choose another name with --name NAME",
+                f"a node named {node_id} is already running; {rename_remedy(lend_bytes)}",
                 node_id=node_id,
             )
         lends_otherwise = lend_bytes is not None and lend_bytes != node.lend_bytes

@@ -54,6 +54,7 @@ from weft.model.events import (
     NodeReturned,
 )
 from weft.model.ids import NodeId
+from weft.model.remedy import rename_remedy
 from weft.model.node import Node, NodeDescription, NodeStatus
 
 
@@ -201,8 +202,8 @@ def decide_admit_beat(view: View, command: AdmitBeat, context: DecisionContext) 
     node = existing_node(view, command.node_id)
     if command.incarnation is not None and command.incarnation in node.retired:
         raise IncarnationRetired(
-            f"node {node.node_id} has been restarted as another process; stop this process, or give it a unique name "
-            "with --name",
+            f"node {node.node_id} has been restarted as another process; stop this process, or "
+            f"{rename_remedy(command.lend_bytes)}",
             node_id=node.node_id,
         )
     events: list[Event] = []

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use weft_cuda::SharedMemory;
 use weft_sys::local_peer::{Credentials, user};
 use weft_transport::{Granted, Identity, Server};
-use weft_wire::{Code, Range, Refusal};
+use weft_wire::{Advert, Code, Range, Refusal};
 
 use crate::ipc::GPU_INDEX;
 use crate::ipc::sharing_server::{AccessPolicy, AttachRequest, GrantedMemory, IpcServer, Right, lost};
@@ -39,11 +39,6 @@ pub fn serve_endpoint(identity: &Arc<Identity>, memory: Arc<Memory>, server: &Ar
     IpcServer::start(move || vec![name.clone()], identity.incarnation, owned, server)
 }
 
-/// The number in a buffer's name; `None` for the name of a region.
-fn buffer_of(region_id: &str) -> Option<u64> {
-    region_id.strip_prefix("buffer-").and_then(|number| u64::from_str_radix(number, 16).ok())
-}
-
 impl AccessPolicy for Owned {
     fn accepts_client(&self, who: &Credentials) -> bool {
         who.user == user()
@@ -58,7 +53,7 @@ impl AccessPolicy for Owned {
         if extent.is_on_gpu() != (asked.index == GPU_INDEX) {
             return Err(Refusal::new(Code::NotSupported, "this is GPU memory, or was mistaken for it"));
         }
-        let Some(buffer) = buffer_of(&extent.region_id) else { return shared_extent(&granted, who) };
+        let Some(buffer) = Advert::buffer_of(&extent.region_id) else { return shared_extent(&granted, who) };
         let reachable = self.memory.reachable(buffer).ok_or_else(lost)?;
         let gpu = if extent.is_on_gpu() {
             let shared = SharedMemory::of(reachable.span);
@@ -83,7 +78,7 @@ impl AccessPolicy for Owned {
     fn holds(&self, right: &Right) -> bool {
         let Right::Buffer(buffer) = *right else { return self.extents.holds(right) };
         // A withdrawal raises the buffer's gate above every grant before it does anything else.
-        let extent = self.extents.0.store().find(&weft_wire::Advert::region_id(buffer), 0);
+        let extent = self.extents.0.store().find(&Advert::region_id(buffer), 0);
         extent.is_some_and(|extent| extent.gate.generation() < u64::MAX) && self.memory.reachable(buffer).is_some()
     }
 }

@@ -188,6 +188,12 @@ impl CacheClient {
         self.look_up(blocks, flags, |call, blocks| call.sizes(CacheOperation::Find, blocks))
     }
 
+    /// As [`sizes`](Self::sizes) with `is_strict`, for a caller that reads the blocks next. Only that read counts a hit.
+    pub fn sizes_to_read(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<u64>> {
+        let flags = CacheHead::STRICT | CacheHead::UNCOUNTED_HITS;
+        self.look_up(blocks, flags, |call, blocks| call.sizes(CacheOperation::Find, blocks))
+    }
+
     /// Marks blocks as used, without counting hits or misses.
     pub fn touch(&self, blocks: &[KeyedSpan<'_>]) {
         let flags = CacheHead::UNCOUNTED_HITS | CacheHead::UNCOUNTED_MISSES;

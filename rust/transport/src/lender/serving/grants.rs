@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use weft_wire::{
-    CACHES_GRANTED, Code, Forwarding, Grant, GrantError, Mode, Refusal, Rights, Unflushed, UnflushedExtents,
+    Advert, CACHES_GRANTED, Code, Forwarding, Grant, GrantError, Mode, Refusal, Rights, Unflushed, UnflushedExtents,
     decode_opening,
 };
 
@@ -193,12 +193,14 @@ pub fn read_only(region_id: &str) -> Refusal {
 
 /// The refusal for an extent that this server does not hold.
 pub fn lost(shared: &Shared, region_id: &str, index: u64) -> Refusal {
-    Refusal::new(
-        Code::ExtentLost,
+    let name = &shared.identity.name;
+    let detail = if Advert::buffer_of(region_id).is_some() {
+        format!("{name} has deregistered this buffer, or has restarted since it advertised it; ask it for a new advert")
+    } else {
         format!(
-            "{} does not hold extent {index} of region {region_id}: the node was restarted, or it released the \
-             extent; its data is lost",
-            shared.identity.name
-        ),
-    )
+            "{name} does not hold extent {index} of region {region_id}: the node was restarted, or it released the \
+             extent; its data is lost"
+        )
+    };
+    Refusal::new(Code::ExtentLost, detail)
 }
