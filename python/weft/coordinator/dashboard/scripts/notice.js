@@ -19,10 +19,9 @@ const coordinatorLink = (address) => {
 
 const showNotice = (text, addresses) => {
   say("notice-text", text);
-  const links = addresses.map(coordinatorLink);
   const wanted = make("ul");
   wanted.id = "notice-links";
-  wanted.append(...links);
+  wanted.append(...addresses.map(coordinatorLink));
   // Unchanged links stay, so that a retry does not take their focus.
   if (!wanted.isEqualNode(at("notice-links"))) at("notice-links").replaceWith(wanted);
   at("notice").hidden = false;

@@ -31,7 +31,7 @@ const showItem = ({ item, attachments, parts, part_count }) => showPanel({
   verdict: listed([item.condition, item.reason], ": "),
   tone: toneOf(item.condition),
   lines: [
-    `${listed([item.kind, item.description], " ")}, ${size(item.size_bytes)}.`,
+    `Kind: ${listed([item.kind, item.description])}. Size: ${size(item.size_bytes)}.`,
     `It holds ${size(item.held_bytes)} of the pool, with ${many(item.replicas, "replica")}.`,
     `Owner: ${item.owner ?? "not reported"}. Age: ${duration(item.age_ms)}. Last use: ${lastUse(item)}.`,
     ...(attachments.length ? attachments.map(attachmentWords) : ["No program has it attached."]),

@@ -26,7 +26,7 @@ const flawOfToken = () => {
   if ("“”„‘’".includes(character)) return `This token contains a curly quote (${character}). ${advice}`;
   if (/\s/.test(character)) return `This token contains a space or a line break. ${advice}`;
   const code = character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0");
-  return `This token contains the character ${character} (U+${code}), which no token has. ${advice}`;
+  return `This token contains the character U+${code} “${character}”, which no token has. ${advice}`;
 };
 
 const askForToken = (why) => {
