@@ -61,6 +61,7 @@ def overview(count: int) -> OverviewPart:
         RegionOverview(
             name=f"region-{number}",
             state="ready",
+            condition="healthy",
             sealed=True,
             size_bytes=GIB,
             lenders=2,
@@ -187,7 +188,8 @@ def test_status_shows_node_in_one_line() -> None:
         version=1,
     )
     regions = RegionList(regions=[], lent_bytes=0, free_bytes=0)
-    lines = printed(_node_table(Status(cluster=cluster, endpoints={"gpu-node-17": endpoint}, regions=regions)))
+    status = Status(cluster=cluster, endpoints={"gpu-node-17": endpoint}, regions=regions, items=[], risks=[])
+    lines = printed(_node_table(status))
     assert len(lines) == 5, "not two frames, a heading, a line and the node"
     assert max(map(len, lines)) <= 80
 
@@ -202,12 +204,12 @@ def test_top_names_running_guests() -> None:
     assert len(lines) <= 24
 
 
-def test_top_says_that_region_is_unreachable() -> None:
+def test_top_shows_the_coordinators_judgement() -> None:
     shown = overview(1)
     assert shown.regions is not None
     [region] = shown.regions
-    for silent, replicas, state in ((["a"], 1, "unreachable"), (["a"], 2, "ready"), (["a", "b"], 2, "unreachable")):
-        changed = structs.replace(region, silent=silent, replicas=replicas)
+    for state in ("unreachable", "degraded", "unknown", "healthy"):
+        changed = structs.replace(region, condition=state)
         lines = printed(draw(structs.replace(shown, regions=[changed]), lines=24))
         assert any(line.startswith(f"region-0  {state}") for line in lines)
 
@@ -223,7 +225,7 @@ def test_job_replaces_its_healthy_regions_and_fits_the_terminal():
     sizes = dict.fromkeys(("budget_bytes", "local_bytes", "compressed_bytes", "remote_bytes"), 1023 << 20)
     jobs = [JobOverview(name=f"run/{n}", command="sort " * 40, holder="ada:7", stalled=1.0, **sizes) for n in range(9)]
     own = [structs.replace(shown.regions[0], name=f"run/0/{n}", holders=[]) for n in range(3)]
-    own[2] = structs.replace(own[2], state="damaged")
+    own[2] = structs.replace(own[2], state="damaged", condition="lost")
     lines = printed(draw(structs.replace(shown, jobs=jobs, regions=[*own, *shown.regions]), lines=24))
     assert len(lines) <= 24
     row = next(line for line in lines if line.startswith("sort sort"))

@@ -346,7 +346,8 @@ def test_coordinator_does_not_return_to_the_log_from_before_its_shared_journal(t
     assert start()
 
 
-def test_interrupted_restart_is_not_called_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_restart_is_not_called_aborted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    config.store_machine(tmp_path, config.MachineSettings())
     monkeypatch.setattr("weft.cli.up.running_pid", lambda _: os.getpid())
     monkeypatch.setattr("weft.cli.up.become_member", lambda *_, **__: None)
     monkeypatch.setattr("weft.cli.up.request_restart", lambda *_, **__: signal.raise_signal(signal.SIGINT))

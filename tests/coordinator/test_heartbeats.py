@@ -70,6 +70,7 @@ async def test_new_region_answers_waiting_heartbeat(client: ApiClient, lender: F
         "index": 0,
         "size_bytes": 3 * STRIPE_BYTES,
         "generation": 1,
+        "used_at_ms": client.clock.now_ms(),
     }
 
 

@@ -128,7 +128,7 @@ async def test_job_is_one_item_and_an_array_is_no_vm(client):
     assert (found[job]["size_bytes"], found[job]["owner"]) == (2 * STRIPE_BYTES, "bob")
     assert (await client.ok("GET", f"/item?name={job}"))["item"]["regions"] == [f"{job}/1", f"{job}/2"]
     assert (await client.ok("GET", f"/item?name={job}/2"))["item"]["regions"] == [f"{job}/2"]
-    assert [one["name"] for one in (await client.ok("GET", "/nodes/a/risk"))["items"]][0] == job
+    assert (await client.ok("GET", "/nodes/a/risk"))["items"][0] == {"name": job, "size_bytes": 2 * STRIPE_BYTES}
 
 
 @pytest.mark.parametrize(

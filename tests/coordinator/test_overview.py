@@ -48,7 +48,7 @@ async def test_later_parts_have_only_changes(client: ApiClient) -> None:
     ):
         first = (await parts(viewer, 1))[0]
         sections = {"cluster", "nodes", "busy", "loads", "history", "jobs", "regions", "caches", "log", "ledger"}
-        sections |= {"failed_jobs", "engines", "users"}
+        sections |= {"failed_jobs", "engines", "users", "coordinators"}
         assert set(first) == sections
         assert (first["cluster"]["nodes"], [node["id"] for node in first["nodes"]]) == (2, ["1", "2"])
         assert [line["kind"] for line in first["log"]][-3:] == [

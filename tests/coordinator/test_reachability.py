@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.api_client import ApiClient, FakeLender, tcp_endpoint
 from weft.config import join_address
-from weft.coordinator.handlers.overview_rows import RegionRows
+from weft.coordinator.health.regions import Sight, judge_region
 from weft.model.stripes import STRIPE_BYTES
 
 
@@ -95,9 +95,12 @@ async def test_region_is_reachable_while_each_extent_has_a_replica_that_answers(
     body = {"name": "r", "size_bytes": 8 * STRIPE_BYTES, "replicas": 2}
     bands = (await client.ok("POST", "/regions", body))["layout"]["bands"]
     pairs = [{one["node_id"] for one in extent["replicas"]} for band in bands for extent in band["extents"]]
-    conditions = {}
-    for silent in map(frozenset, combinations("abcd", 2)):
-        rows = RegionRows(client.coordinator._faults).describe(client.coordinator.writer.state, silent, {})  # type: ignore[arg-type]
-        conditions[silent] = rows[0].condition
+    for lender in lenders:
+        await lender.report_extents()
+    (region,) = client.coordinator.writer.state.regions.values()
+    conditions = {
+        silent: judge_region(region, Sight(silent, frozenset())).condition
+        for silent in map(frozenset, combinations("abcd", 2))
+    }
     assert {silent for silent, one in conditions.items() if one == "unreachable"} == set(map(frozenset, pairs))
     assert len(set(conditions.values())) == 2

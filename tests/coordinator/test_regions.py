@@ -275,7 +275,9 @@ async def test_restart_keeps_regions_and_attachments(tmp_path: Path) -> None:
         saved["opened"] = await client.advance_until_done(client.ok("POST", ATTACH, exclusive()), lender)
         saved["region"] = await client.ok("GET", "/regions/r")
     async with running_coordinator(SqliteJournal(tmp_path)) as client:
-        assert await client.ok("GET", "/regions/r") == saved["region"]
+        assert saved["region"].pop("condition") == "healthy"
+        unheard = {"reason": "this coordinator has not heard from a"}
+        assert await client.ok("GET", "/regions/r") == saved["region"] | unheard
         renewed = await client.ok("POST", f"{ATTACH}/{saved['opened']['attachment_id']}/renew")
         assert renewed["expires_at_ms"] == client.clock.now_ms() + 3_600_000
         lender = FakeLender(client, "a")

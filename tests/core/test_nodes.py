@@ -133,8 +133,9 @@ def test_heartbeat_of_retired_incarnation_is_refused() -> None:
     for incarnation in (1, 2, 3):
         heartbeat(core, incarnation)
     for ended in (1, 2):
-        with pytest.raises(IncarnationRetired, match="--name"):
-            heartbeat(core, ended)
+        for lend_bytes, remedy in ((1, "--name NAME$"), (0, "`Cluster.join`"), (None, "each pager its own node_id")):
+            with pytest.raises(IncarnationRetired, match=remedy):
+                core.execute(AdmitBeat(node_id="a", incarnation=ended, lend_bytes=lend_bytes))
 
 
 def test_remembered_incarnations_are_bounded() -> None:

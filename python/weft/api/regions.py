@@ -240,8 +240,8 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     `silent` are lenders that are unresponsive. Their part of the region cannot be read until they do. `alias` is the
     name of a shared value, by which its region is found too. `created_by` is `USER@HOST`, as the client reported it.
     With `interrupted_flush`, it is damaged because it mixes old and new pages. An array is `resizable` from its
-    first resize or repair on. `condition` is its health, and `reason` explains any but `healthy`. Answers to commands
-    may leave it `unknown`.
+    first resize or repair on. `condition` is its health, and `reason` explains any but `healthy`. It is left out if it
+    is `unknown`, as in the answers to some commands.
     """
 
     name: str

@@ -6,11 +6,11 @@ comes. Requests from anywhere need a token that is derived from the secret, and 
 
 import contextlib
 import os
+import signal
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import signal
 import click
 from click.exceptions import Exit
 from msgspec import structs

@@ -465,7 +465,10 @@ def test_commands_load_and_save(pool: Pool, tmp_path: Path) -> None:
 
 
 def test_data_may_be_a_dataset_of_vectors(pool: Pool, tmp_path: Path) -> None:
-    h5py, expected = pytest.importorskip("h5py", reason="`make test-arrays` installs it"), np.arange(6e4).reshape(2, -1, 3)
+    h5py, expected = (
+        pytest.importorskip("h5py", reason="`make test-arrays` installs it"),
+        np.arange(6e4).reshape(2, -1, 3),
+    )
     with h5py.File(tmp_path / "a.h5", "w") as file:
         vectors = file.create_dataset("vectors", shape=expected.shape[:2], dtype=np.dtype(("f8", 3)))
         vectors[...] = expected

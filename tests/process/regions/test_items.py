@@ -37,7 +37,7 @@ def test_list_shows_owner_age_and_last_use(lab):
     with lab.cluster.region("mapped", size=MIB, replicas=1).attach("exclusive"):
         shown = " ".join(lab.command("region", "list").stdout.replace("│", "").split())
     assert "hers dict" in shown
-    assert "healthy, sealed eve < 1 h ago 2 < 1 min -" in shown
+    assert "healthy, sealed eve < 1 h ago 1 < 1 min -" in shown
     assert f"mapped 1.0 MiB healthy {own_actor().rpartition('@')[0]} in use 1 < 1 min exclusive by tests" in shown
     assert "2.0 MiB of mapped" in shown
 

@@ -70,7 +70,8 @@ def _read(data: Any, index: Index, own_ndim: int) -> NDArray[Any]:
     found = numpy_value(found.compute() if hasattr(type(found), "__dask_graph__") else found)
     block = np.asanyarray(found, None if hasattr(found, "dtype") else numpy_dtype(data.dtype))
     if own_ndim < len(index):
-        block = block[..., *index[own_ndim:]]
+        within_elements: Any = (..., *index[own_ndim:])
+        block = block[within_elements]
     if block.shape != shape_of(index):
         raise BadArgument(f"a slice of the data has the shape {block.shape}, not {shape_of(index)}")
     return block

@@ -21,7 +21,9 @@ import os
 import socket
 import threading
 import time
+import weakref
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from weft import config
@@ -211,7 +213,7 @@ class Member(Closeable):
         for thread in self._threads:
             thread.start()
         atexit.register(self._exit)
-        worker_exit.remember(self._stopped, self._exit)
+        worker_exit.remember(self, partial(_exit_if_alive, weakref.ref(self)))
 
     def _exit(self) -> None:
         """A program may end without `close`. A forked child must not remove its parent's node."""
@@ -410,6 +412,11 @@ def join(session: Session, name: str, *, host: str | None, port: int) -> Member:
         endpoint.close()
         raise
     return member
+
+
+def _exit_if_alive(reference: "weakref.ref[Member]") -> None:
+    if (member := reference()) is not None:
+        member._exit()  # noqa: SLF001
 
 
 def _peer_report(peer: TransportReport) -> PeerReport:

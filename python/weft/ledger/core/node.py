@@ -54,8 +54,8 @@ from weft.model.events import (
     NodeReturned,
 )
 from weft.model.ids import NodeId
-from weft.model.remedy import rename_remedy
 from weft.model.node import Node, NodeDescription, NodeStatus
+from weft.model.remedy import rename_remedy
 
 
 def existing_node(view: View, node_id: NodeId) -> Node:
