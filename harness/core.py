@@ -38,6 +38,7 @@ class CoreHarness:
         self.log: list[SealedBatch] = []
         self.now_ms = 1_700_000_000_000
         self.silent: frozenset[NodeId] = frozenset()
+        self.actor: str | None = None
         self.random = CountingRandom()
         self.execute_batch(OpenLedger(policy=policy), OpenTerm(writer="test"))
 
@@ -62,7 +63,9 @@ class CoreHarness:
         outcomes: list[tuple[Event, ...] | WeftError] = []
         entries: list[Entry] = []
         for command in commands:
-            context = DecisionContext(now_ms=self.now_ms, rng=self.random.draw(16), silent=self.silent)
+            context = DecisionContext(
+                now_ms=self.now_ms, rng=self.random.draw(16), silent=self.silent, actor=self.actor
+            )
             try:
                 events = decide(draft, command, context)
             except WeftError as error:

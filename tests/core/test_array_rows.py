@@ -10,6 +10,7 @@ from harness.core import core_with_lenders, replay
 from weft.api.regions import region_info
 from weft.coordinator.handlers.overview_rows import is_unreachable
 from weft.ledger.core.holdings import holds, target_extents
+from weft.ledger.core.memory_use import sum_uses
 from weft.ledger.core.region import existing_region
 from weft.ledger.core.snapshot import describe, restore
 from weft.ledger.core.state import state_digest
@@ -92,6 +93,7 @@ def check_accounts(state):
                 assert state.nodes.get(replica.node_id).incarnation == replica.incarnation
                 assert holds(state, replica.node_id, region.region_id)
                 expected[replica.node_id] += extent.size_bytes
+    assert dict(state.memory_uses.items()) == sum_uses(state.regions.values())
     for node_id, node in state.nodes.items():
         assert node.reserved_bytes == expected[node_id]
         assert all(state.regions.get(one).held_by(node_id) for one in state.holdings.get(node_id) or ())

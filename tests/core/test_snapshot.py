@@ -85,6 +85,7 @@ def test_snapshot_has_every_table() -> None:
         "claim_numbers",
         "free_memory",
         "marks",
+        "memory_uses",
         "name_counts",
         "receipt_marks",
         "region_ids",

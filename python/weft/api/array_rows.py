@@ -72,7 +72,7 @@ ARRAY_ROWS: Final[tuple[Route, ...]] = (
         body=ResizeBody,
         reply=Resized,
         takes_ms=MEMORY_WAIT_MS,
-        errors=(*_CHANGE_ERRORS, errors.AnswerForgotten),
+        errors=(*_CHANGE_ERRORS, errors.QuotaExceeded, errors.AnswerForgotten),
     ),
     Route(
         operation="report_cleared_rows",

@@ -145,13 +145,16 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
 class UserOverview(msgspec.Struct, frozen=True, kw_only=True):
     """The memory of the regions, arrays and jobs that a user created, with replicas, and the hosts with most of it.
 
-    Clients report these names themselves. `user` is null for those that report none.
+    Clients report these names themselves. `user` is null for those that report none. `held_bytes` is what
+    `quota_bytes` limits. `cache_bytes` is in the caches that the user created, and does not count.
     """
 
     user: str | None
     hosts: list[str]
     regions: int
     held_bytes: int
+    quota_bytes: int | None = None
+    cache_bytes: int = 0
 
 
 class JobOverview(JobUse, frozen=True, kw_only=True):

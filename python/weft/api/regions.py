@@ -400,7 +400,13 @@ REGIONS: Final[tuple[Route, ...]] = (
         status=201,
         body=RegionBody,
         reply=RegionInfo,
-        errors=(errors.ClusterNotFound, errors.RegionExists, errors.CapacityExceeded, *WRITE_ERRORS),
+        errors=(
+            errors.ClusterNotFound,
+            errors.RegionExists,
+            errors.CapacityExceeded,
+            errors.QuotaExceeded,
+            *WRITE_ERRORS,
+        ),
     ),
     Route(
         operation="list_regions",
@@ -453,7 +459,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         summary="Raise a region's number of replicas. The copies are made in the background.",
         body=ReplicasBody,
         reply=RegionInfo,
-        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.CapacityExceeded, *WRITE_ERRORS),
+        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.CapacityExceeded, errors.QuotaExceeded, *WRITE_ERRORS),
     ),
     Route(
         operation="open_attachment",

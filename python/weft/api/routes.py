@@ -23,6 +23,7 @@ from weft.api.nodes import NODES
 from weft.api.objects import OBJECTS
 from weft.api.overview import OVERVIEW
 from weft.api.placement import PLACEMENT
+from weft.api.quotas import QUOTAS
 from weft.api.ranges import RANGES
 from weft.api.receipts import RECEIPTS
 from weft.api.regions import REGIONS
@@ -50,6 +51,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *OBJECTS,
     *NAMES,
     *CACHES,
+    *QUOTAS,
     *LEDGER,
     *EVENTS,
     *OVERVIEW,

@@ -37,6 +37,7 @@ _MODULES: Final = {
     "object": "weft.cli.object:objects",
     "placement": "weft.cli.placement:placement",
     "put": "weft.cli.object:put",
+    "quota": "weft.cli.quota:quota",
     "receipt": "weft.cli.receipt:receipt",
     "region": "weft.cli.region_data:region",
     "run": "weft.cli.run:run",
@@ -77,6 +78,7 @@ _SECTIONS: Final = {
     "Administration": {
         "join": "Print the command that joins another machine to the cluster.",
         "node": "Run this machine's node; list, drain, resume and remove nodes.",
+        "quota": "Limit the memory that each user may hold.",
         "service": "Run Weft on this machine as a systemd service.",
         "secret": "Rotate the cluster's secret, and print API tokens.",
         "encryption": "Show which links are encrypted, or turn encryption on or off.",

@@ -167,6 +167,7 @@ class Cluster(Session):
             BadArgument: It exists with another shape or dtype, or is not temporary. This is a ValueError.
             TypeError: The dtype contains objects.
             ArrayTooLarge: The pool is full. This is a MemoryError.
+            QuotaExceeded: It exceeds your quota.
 
         >>> x = cluster.array("features", shape=(1000, 2), dtype="i8")
         >>> x[5] = [3, 4]
@@ -241,6 +242,7 @@ class Cluster(Session):
             RegionExists: The name exists, and `replace` is not set.
             BadArgument: The file is damaged or unsupported, or the result is in doubt and `as_is` is not set.
             ArrayTooLarge: The pool is full.
+            QuotaExceeded: It exceeds your quota.
 
         >>> np.save("counts.npy", [1, 2, 3])
         >>> cluster.load("counts.npy").name

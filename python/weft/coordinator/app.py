@@ -36,6 +36,7 @@ from weft.coordinator.handlers.nodes import NodeHandlers
 from weft.coordinator.handlers.objects import ObjectHandlers
 from weft.coordinator.handlers.overview import OverviewHandlers
 from weft.coordinator.handlers.placement import JobHandlers, PlacementHandlers
+from weft.coordinator.handlers.quotas import QuotaHandlers
 from weft.coordinator.handlers.ranges import RangeHandlers
 from weft.coordinator.handlers.receipts import ReceiptHandlers
 from weft.coordinator.handlers.regions import RegionHandlers
@@ -636,7 +637,7 @@ class Coordinator:
             ObjectHandlers(writer, self._changes, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
             self._region_handlers(),
-            *(RangeHandlers(writer), ChainHandlers(self.member)),
+            *(QuotaHandlers(writer), RangeHandlers(writer), ChainHandlers(self.member)),
             *(layers, receipts, caches, self._overview, self.coordinators, self.rotation, self.engines),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),
         )

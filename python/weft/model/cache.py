@@ -38,6 +38,7 @@ class CacheRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     cache_id: CacheId
     size_bytes: int | None
     lists: tuple[LenderList, ...] = ()
+    created_by: str | None = None
 
 
 class CacheCounts(msgspec.Struct, frozen=True):

@@ -447,6 +447,19 @@ class DeleteCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     name: CacheName
 
 
+class SetQuota(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Set the quota of a user, or with `EVERY_USER` the default."""
+
+    user: str
+    size_bytes: int
+
+
+class RemoveQuota(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Remove the quota of a user, or with `EVERY_USER` the default."""
+
+    user: str
+
+
 class JoinRange(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Append a pager to a range."""
 
@@ -552,6 +565,8 @@ Command = (
     | SetCacheLenders
     | ClearCache
     | DeleteCache
+    | SetQuota
+    | RemoveQuota
     | JoinRange
     | LeaveRange
     | BanMachine

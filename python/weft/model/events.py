@@ -407,12 +407,26 @@ class CacheDefined(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_def
     cache_id: CacheId
     size_bytes: int | None
     lenders: LenderList | None = None
+    created_by: str | None = None
 
 
 class CacheDeleted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """A cache was deleted."""
 
     name: CacheName
+
+
+class QuotaSet(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A user got a quota. The user `*` stands for all who have no own one."""
+
+    user: str
+    size_bytes: int
+
+
+class QuotaRemoved(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A user's quota, or the default, was removed."""
+
+    user: str
 
 
 class RangeJoined(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -505,6 +519,8 @@ Event = (
     | ObjectUnnamed
     | CacheDefined
     | CacheDeleted
+    | QuotaSet
+    | QuotaRemoved
     | RangeJoined
     | RangeLeft
     | MachineBanned

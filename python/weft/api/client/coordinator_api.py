@@ -28,6 +28,7 @@ from weft.api.names import NameBody, NameInfo, NameList, NameLocation, NameRemov
 from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody, NodeStanding
 from weft.api.objects import OBJECT_LIST_MAX, ObjectInfo, ObjectList, ObjectTargets, ReplicaBody, Upload, UploadBody
 from weft.api.overview import DiskJobBody, OverviewPart
+from weft.api.quotas import QuotaList
 from weft.api.ranges import JoinRangeBody, RangeInfo
 from weft.api.regions import (
     ATTACH_MS_MAX,
@@ -476,6 +477,10 @@ class CoordinatorApi:
     def delete_cache(self, name: str) -> Flow[CacheDeletedBody]:
         """Delete a cache. Raises CacheNotFound."""
         return self._ask("delete_cache", CacheDeletedBody, None, name)
+
+    def quotas(self) -> Flow[QuotaList]:
+        """The limit and the use of each user."""
+        return self._ask("list_quotas", QuotaList, None)
 
     def begin_upload(self, object_hash: str, size_bytes: int, replicas: int) -> Flow[Upload]:
         """Register an object, and get its targets. An existing registration can only get more replicas."""

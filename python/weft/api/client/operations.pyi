@@ -20,6 +20,7 @@ import weft.api.nodes
 import weft.api.objects
 import weft.api.overview
 import weft.api.placement
+import weft.api.quotas
 import weft.api.ranges
 import weft.api.receipts
 import weft.api.regions
@@ -188,6 +189,12 @@ class Operations:
         """Remove all blocks of a cache. Programs that have it open see misses within a few seconds. (POST /caches/{name}/clear)"""
     def delete_cache(self, name: str | int, *, timeout: float | None = ...) -> weft.api.caches.CacheDeletedBody:
         """Delete a cache and its entries. (DELETE /caches/{name})"""
+    def set_quota(self, *, user: str, size_bytes: int, timeout: float | None = ...) -> weft.api.quotas.QuotaList:
+        """Set a user's quota, or the default. One below the use deletes nothing. (POST /quotas)"""
+    def list_quotas(self, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.quotas.QuotaList:
+        """The limit and the use of each user. (GET /quotas)"""
+    def remove_quota(self, user: str | int, *, timeout: float | None = ...) -> weft.api.quotas.QuotaList:
+        """Remove a user's own quota, or with `*` the default. (DELETE /quotas/{user})"""
     def post_blob(self, *, data_hex: str, receipt: bool = ..., timeout: float | None = ...) -> weft.api.ledger.BlobPosted:
         """Store bytes in a data availability layer. (POST /da/post)"""
     def show_blob(self, commitment: str | int, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.ledger.BlobInfo:
@@ -357,6 +364,9 @@ class AsyncOperations:
     async def show_cache(self, name: str | int, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.caches.CacheInfo: ...
     async def clear_cache(self, name: str | int, *, timeout: float | None = ...) -> weft.api.caches.CacheInfo: ...
     async def delete_cache(self, name: str | int, *, timeout: float | None = ...) -> weft.api.caches.CacheDeletedBody: ...
+    async def set_quota(self, *, user: str, size_bytes: int, timeout: float | None = ...) -> weft.api.quotas.QuotaList: ...
+    async def list_quotas(self, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.quotas.QuotaList: ...
+    async def remove_quota(self, user: str | int, *, timeout: float | None = ...) -> weft.api.quotas.QuotaList: ...
     async def post_blob(self, *, data_hex: str, receipt: bool = ..., timeout: float | None = ...) -> weft.api.ledger.BlobPosted: ...
     async def show_blob(self, commitment: str | int, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.ledger.BlobInfo: ...
     async def show_da_metrics(self, *, at_least: int | None = ..., timeout: float | None = ...) -> weft.api.ledger.DaMetrics: ...

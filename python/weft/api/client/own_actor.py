@@ -5,12 +5,17 @@ import pwd
 import socket
 from functools import cache
 
-from weft.model.actor import format_actor
+from weft.model.actor import format_actor, user_of
 
 
 def own_actor() -> str:
     """`USER@HOST`. Under `sudo`, that is the user who typed it."""
     return format_actor(_user_name(os.getuid()), socket.gethostname())
+
+
+def own_user() -> str:
+    """The user whose quota this process's requests count for."""
+    return user_of(own_actor())
 
 
 @cache

@@ -192,6 +192,7 @@ class Array(ArrayReductions, FixedAttributes):
         Raises:
             ValueError: The shapes do not agree.
             ArrayTooLarge: The pool has no space for the rows.
+            QuotaExceeded: The rows exceed the quota of the array's creator.
             RegionSealed: The array is sealed.
             RegionNotReady: It has lost rows, and was not repaired.
             OutcomeUnknown: The coordinator's answer was lost. The rows may have been added as zeros.
@@ -211,6 +212,7 @@ class Array(ArrayReductions, FixedAttributes):
         Raises:
             BadArgument: Another axis differs.
             ArrayTooLarge: The pool has no space for the rows.
+            QuotaExceeded: The rows exceed the quota of the array's creator.
             RegionSealed: The array is sealed.
             RegionNotReady: It has lost rows, and was not repaired.
             OutcomeUnknown: The coordinator's answer was lost.

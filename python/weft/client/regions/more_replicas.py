@@ -13,7 +13,7 @@ _PAUSE_S: Final = 0.05
 
 
 def with_replicas(session: Session, info: RegionInfo, replicas: int | None) -> RegionInfo:
-    """The region, once it has at least so many. Raises CapacityExceeded, and TimedOut."""
+    """The region, once it has at least so many. Raises CapacityExceeded, QuotaExceeded, and TimedOut."""
     if replicas is None or replicas <= info.replicas:
         return info
     session.ask(session.coordinator.ready_region(info.name))

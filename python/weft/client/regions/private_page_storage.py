@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from weft.client.regions.attachment import Attachment
 from weft.dataplane import PrivatePages
-from weft.model.errors import CapacityExceeded, WeftError
+from weft.model.errors import CapacityExceeded, QuotaExceeded, WeftError
 
 _log = logging.getLogger(__name__)
 
@@ -51,10 +51,10 @@ def _serve(name: str, pages: PrivatePages, make_region: Callable[[int], Attachme
 
 
 def _make_some(size_bytes: int, make_region: Callable[[int], Attachment]) -> Attachment:
-    """Make a region, or one of half the free memory if there is not enough for all of it."""
+    """Make a region, or one of half the free memory or quota if there is not enough for all of it."""
     try:
         return make_region(size_bytes)
-    except CapacityExceeded as full:
+    except (CapacityExceeded, QuotaExceeded) as full:
         free_bytes = full.facts.get("free_bytes", 0)
         if free_bytes // 2 < _REGION_BYTES_MIN:
             raise

@@ -26,7 +26,7 @@ from weft.client.regions.region_transports import Lender
 from weft.client.regions.temporary_regions import with_space
 from weft.client.regions.undetached_attachments import release_lease
 from weft.dataplane.rdma import RdmaRecord
-from weft.model.errors import CapacityExceeded, LenderSilent
+from weft.model.errors import CapacityExceeded, LenderSilent, QuotaExceeded
 from weft.runtime.periodic import PeriodicTasks
 
 Say = Callable[[str, Mapping[str, Any]], None]
@@ -169,7 +169,7 @@ def _make_region(
     try:
         _await_lenders(session, with_space(session, plan))
         opened = session.ask(coordinator.attach(name, "exclusive", session.holder, takeover=False))
-    except CapacityExceeded:
+    except CapacityExceeded, QuotaExceeded:
         making.release()
         raise
     except BaseException:

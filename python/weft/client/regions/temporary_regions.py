@@ -15,18 +15,18 @@ from weft.api.client.flow import Flow
 from weft.client.connection.session import Session
 from weft.client.regions.holder_lock import all_abandoned, forget, region_key
 from weft.client.regions.region_layout import is_moving
-from weft.model.errors import AttachmentNotFound, CapacityExceeded, RegionNotFound, TimedOut
+from weft.model.errors import AttachmentNotFound, CapacityExceeded, QuotaExceeded, RegionNotFound, TimedOut
 
 
 def with_space[Answer](session: Session, plan: Callable[[], Answer]) -> Answer:
-    """Plan a region. If there is no space, free the memory of killed programs and plan it again.
+    """Plan a region. If the pool or the quota is full, free the memory of killed programs and plan it again.
 
     The coordinator advises to lend more with `weft node`, which is not what people of a machine with `weft up` typed.
     """
     try:
         try:
             return plan()
-        except CapacityExceeded:
+        except CapacityExceeded, QuotaExceeded:
             if not end_abandoned_regions(session):
                 raise
             return plan()

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from weft.ledger.core.array_generations import fenced, takes_writers
 from weft.ledger.core.decision_context import DecisionContext
 from weft.ledger.core.holdings import change_holdings, touch_holders, with_bands, with_health
+from weft.ledger.core.memory_use import put_region
 from weft.ledger.core.region import mapping_attachments, refuse_if_pending, usable_region
 from weft.ledger.core.state import Draft, View
 from weft.model.array import ArrayDescription
@@ -120,7 +121,7 @@ def apply_array_cut(draft: Draft, event: ArrayCut) -> None:
         stripes = stripes_for(event.size_bytes)
         region = with_bands(region, tuple(band for band in region.layout.bands if band.first_stripe < stripes))
         change_holdings(draft, before, region)
-    draft.regions.put(region.region_id, with_health(fenced(region)))
+    put_region(draft, with_health(fenced(region)))
     touch_holders(draft, region)
 
 

@@ -20,11 +20,14 @@ from weft.ledger.core.holdings import (
     with_health,
     without_filling_copies,
 )
+from weft.ledger.core.memory_use import put_region
+from weft.ledger.core.quota import check_quota
 from weft.ledger.core.region import USABLE_STATES, can_lend, place_stripes, refuse_if_pending, replicas_now
 from weft.ledger.core.replica_count import machine_of
 from weft.ledger.core.state import Draft, View, by_free_memory
 from weft.model.array_rows import LOST_RANGES_MAX, NO_HISTORY, RowRanges, joined, rows_in
 from weft.model.commands import PlanRegion, RepairArray, ReserveRows, SettleExtents
+from weft.model.constants import COUNT_MAX
 from weft.model.errors import CapacityExceeded, RegionNotReady
 from weft.model.events import Event, ExtentsBacked, ExtentsLost, ExtentsPlaced, RowsLost
 from weft.model.ids import NodeId
@@ -50,8 +53,9 @@ def decide_reserve_rows(view: View, command: ReserveRows, context: DecisionConte
     if region.lost_extents:
         return (_replace_lost(view, region, command, context),)
     bands, stripes = region.layout.bands, stripes_for(region.reserved_bytes)
-    small_bytes = _enlarged(view, region, command, context)
-    added = _new_bands(view, region, command, context) if command.size_bytes > stripes * STRIPE_BYTES else ()
+    bytes_max = _allowed_bytes(view, region, command)
+    small_bytes = _enlarged(view, region, command, context, bytes_max)
+    added = _new_bands(view, region, command, context, bytes_max) if command.size_bytes > stripes * STRIPE_BYTES else ()
     return (ExtentsPlaced(region_id=region.region_id, kept_bands=len(bands), added=added, small_bytes=small_bytes),)
 
 
@@ -107,7 +111,7 @@ def apply_extents_placed(draft: Draft, event: ExtentsPlaced) -> None:
     bands = (*before.layout.bands[: event.kept_bands], *event.added)
     region = with_bands(before, tuple(replace(band, extents=tuple(map(placed, band.extents))) for band in bands))
     region = replace(region, lost_extents=(), pending_extents=tuple(sorted(new)), error=None)
-    draft.regions.put(region.region_id, with_health(region))
+    put_region(draft, with_health(region))
     change_holdings(draft, before, region)
 
 
@@ -136,11 +140,23 @@ def _plan_of(region: Region, command: ReserveRows | RepairArray, stripes: int) -
     )
 
 
-def _enlarged(view: View, region: Region, command: ReserveRows, context: DecisionContext) -> int:
+def _allowed_bytes(view: View, region: Region, command: ReserveRows) -> int:
+    """The most memory that the creator's quota lets an array have. Raises `QuotaExceeded` if the rows do not fit.
+
+    Spare memory takes at most half of what the rows leave, so that other arrays of the user can grow too.
+    """
+    stays_small = region.layout.small_bytes and command.size_bytes <= STRIPE_BYTES
+    needed_bytes = in_pages(command.size_bytes) if stays_small else stripes_for(command.size_bytes) * STRIPE_BYTES
+    replicas = None if region.has_default_replicas else region.replicas_wanted
+    left_bytes = check_quota(view, region.created_by, needed_bytes - region.reserved_bytes, replicas)
+    return COUNT_MAX if left_bytes is None else needed_bytes + left_bytes // 2
+
+
+def _enlarged(view: View, region: Region, command: ReserveRows, context: DecisionContext, bytes_max: int) -> int:
     """The new `small_bytes` of the first extent, which grows in place."""
     if not (before := region.layout.small_bytes):
         return 0
-    after = min(STRIPE_BYTES, max(2 * before, in_pages(command.size_bytes)))
+    after = min(STRIPE_BYTES, max(2 * before if 2 * before <= bytes_max else 0, in_pages(command.size_bytes)))
     holders = (view.nodes.get(replica.node_id) for replica in region.holders())
     if any(node is not None and node.free_bytes < after - before for node in holders):
         # A lender that holds too much moves extents to others. This raises if they have no space either.
@@ -148,11 +164,14 @@ def _enlarged(view: View, region: Region, command: ReserveRows, context: Decisio
     return after % STRIPE_BYTES
 
 
-def _new_bands(view: View, region: Region, command: ReserveRows, context: DecisionContext) -> tuple[Band, ...]:
+def _new_bands(
+    view: View, region: Region, command: ReserveRows, context: DecisionContext, bytes_max: int
+) -> tuple[Band, ...]:
     """Bands for the missing stripes, and for as many spare ones as fit."""
     stripes, index = stripes_for(region.reserved_bytes), len(region.layout.extents())
     missing = stripes_for(command.size_bytes) - stripes
-    wanted = max(missing, min(stripes, _DOUBLING_STRIPES), stripes // _SPARE_PART)
+    step = max(min(stripes, _DOUBLING_STRIPES), stripes // _SPARE_PART)
+    wanted = max(missing, min(step, bytes_max // STRIPE_BYTES - stripes))
     while True:
         try:
             layout, _ = place_stripes(view, _plan_of(region, command, wanted), context)

@@ -33,7 +33,9 @@ def decide_define_cache(view: View, command: DefineCache, context: DecisionConte
     if len(view.caches) >= CACHES_MAX:
         raise InvalidField(f"a cluster can have at most {CACHES_MAX} caches; delete one first", field="name")
     cache_id = _new_id(view, command.name, context)
-    return (CacheDefined(name=command.name, cache_id=cache_id, size_bytes=command.size_bytes),)
+    return (
+        CacheDefined(name=command.name, cache_id=cache_id, size_bytes=command.size_bytes, created_by=context.actor),
+    )
 
 
 def decide_set_cache_lenders(view: View, command: SetCacheLenders, context: DecisionContext) -> tuple[Event, ...]:
@@ -68,7 +70,10 @@ def apply_cache_defined(draft: Draft, event: CacheDefined) -> None:
     if event.lenders is not None:
         earlier = [_difference(lists[0], event.lenders), *lists[1:]] if lists else []
         lists = (event.lenders, *earlier[:EARLIER_LISTS_MAX])
-    record = CacheRecord(name=event.name, cache_id=event.cache_id, size_bytes=event.size_bytes, lists=lists)
+    created_by = event.created_by if found is None else found.created_by
+    record = CacheRecord(
+        name=event.name, cache_id=event.cache_id, size_bytes=event.size_bytes, lists=lists, created_by=created_by
+    )
     draft.caches.put(event.name, record)
 
 

@@ -125,6 +125,8 @@ def apply_cluster_destroyed(draft: Draft, event: ClusterDestroyed) -> None:  # n
     draft.endpoints.clear()
     draft.regions.clear()
     draft.attributes_footprint = 0
+    draft.memory_uses.clear()
+    draft.quotas.clear()
     draft.region_ids.clear()
     draft.attachments.clear()
     draft.objects.clear()

@@ -26,6 +26,7 @@ from weft.model.ids import CLUSTER_ID_BYTES, ClusterId, Incarnation, NodeId, Reg
 from weft.model.node import Machine, StorageHost
 from weft.model.object import GONE_REASONS, REPLICA_COUNT_MAX, ObjectHash, parse_object_hash
 from weft.model.object_name import FileAttributes, parse_object_name
+from weft.model.quota import QUOTA_USER_PATTERN
 from weft.model.range import RangeKey
 from weft.model.receipt import COMMITTEE_MEMBERS_MAX, Committee, Member, SignedRun
 from weft.model.region import REGION_REPLICAS_MAX
@@ -77,6 +78,8 @@ _OF_FIELD: Final[dict[type, dict[str, Any]]] = {
     commands.RequestReceipt: {"workload_id": _bytes(32), "blob_hash": _bytes(32)},
     commands.DefineCache: {"size_bytes": _number(MIB) | None},
     commands.SetCacheLenders: {"weights": GenericAlias(dict, (_OF_TYPE[NodeId], _number(1)))},
+    commands.SetQuota: {"user": _text(QUOTA_USER_PATTERN)},
+    commands.RemoveQuota: {"user": _text(QUOTA_USER_PATTERN)},
     commands.JoinRange: {"port": _PORT},
     commands.PresentKey: {"key": KeyText},
     commands.AdvanceRotation: {"key": KeyText},

@@ -19,8 +19,10 @@ from weft.ledger.core.holdings import (
     without_filling_copies,
     without_replica,
 )
+from weft.ledger.core.memory_use import put_region, use_of
+from weft.ledger.core.quota import check_quota
 from weft.ledger.core.region import USABLE_STATES, can_lend, usable_region
-from weft.ledger.core.replica_count import due_replicas
+from weft.ledger.core.replica_count import default_replicas, due_replicas
 from weft.ledger.core.state import Draft, View
 from weft.model.commands import (
     AddReplicas,
@@ -90,10 +92,12 @@ def decide_drop_replica(view: View, command: DropReplica, context: DecisionConte
 
 
 def decide_add_replicas(view: View, command: AddReplicas, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
-    """Raise the number of replicas. Refuses it if the lenders have no space for them."""
+    """Raise the number of replicas. Refuses it if the lenders or the creator's quota have no space for them."""
     region = usable_region(view, command.name)
     if command.replicas <= region.replicas_wanted:
         return ()
+    added_bytes = command.replicas * region.reserved_bytes - use_of(region).total_bytes(default_replicas(view))
+    check_quota(view, region.created_by, added_bytes, 1)
     free_bytes = {node.node_id: node.free_bytes for node in view.nodes.values() if can_lend(node, frozenset())}
     for extent in region.layout.extents():
         if extent.index in region.lost_extents:
@@ -114,7 +118,7 @@ def decide_add_replicas(view: View, command: AddReplicas, context: DecisionConte
 
 
 def decide_adjust_replicas(view: View, command: AdjustReplicas, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
-    """Set the default number of replicas for the pool as it is now. A repeated command changes nothing."""
+    """Set the default number of replicas for the pool as it is now, even beyond a quota. A repeat changes nothing."""
     region = view.regions.get(command.region_id)
     if region is None or (replicas := due_replicas(view, region)) == region.replicas_wanted:
         return ()
@@ -128,7 +132,7 @@ def apply_replicas_changed(draft: Draft, event: ReplicasChanged) -> None:
     changed = msgspec.structs.replace(
         region, replicas_wanted=event.replicas_wanted, has_default_replicas=event.is_default
     )
-    draft.regions.put(region.region_id, changed)
+    put_region(draft, changed)
 
 
 def apply_extent_copy_planned(draft: Draft, event: ExtentCopyPlanned) -> None:

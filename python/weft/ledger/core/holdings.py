@@ -13,6 +13,7 @@ from collections.abc import Iterable
 import msgspec
 
 from weft.ledger.core.array_generations import fenced
+from weft.ledger.core.memory_use import put_region
 from weft.ledger.core.state import Draft, View
 from weft.model.ids import Generation, NodeId, RegionId
 from weft.model.region import Band, Extent, ExtentCopy, Layout, Region, RegionState
@@ -176,7 +177,7 @@ def lose(draft: Draft, region: Region, indices: tuple[int, ...], error: str) -> 
             changed = without_replica(changed, copy.index, copy.replica.node_id)
             touch(draft, copy.replica.node_id)
             release_holding(draft, changed, extent, copy.replica.node_id)
-    draft.regions.put(region.region_id, changed)
+    put_region(draft, changed)
     touch_holders(draft, changed)
 
 

@@ -15,6 +15,8 @@ from weft.ledger.core.array_generations import fenced
 from weft.ledger.core.cluster import existing_cluster
 from weft.ledger.core.decision_context import DecisionContext
 from weft.ledger.core.holdings import add_holdings, holders, holds, lose, release_holdings, touch_holders
+from weft.ledger.core.memory_use import put_region
+from weft.ledger.core.quota import check_quota
 from weft.ledger.core.region_placement import Capacity, as_small, check_space, plan_layout, space_for
 from weft.ledger.core.replica_count import count_machines, machine_of
 from weft.ledger.core.silent_nodes import is_offline
@@ -112,7 +114,7 @@ def is_on(node: Node, hostname: str | None) -> bool:
 
 
 def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext) -> tuple[Event, ...]:
-    """Plan a region. Refuses it if there is no space for all of it."""
+    """Plan a region. Refuses it if there is no space for all of it, in the pool or in its creator's quota."""
     existing_cluster(view)
     if (taken := view.region_ids.get(command.name)) is not None:
         region = view.regions.get(taken)
@@ -124,6 +126,8 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
         )
     if len(view.regions) >= REGION_NAMES_MAX:
         raise CapacityExceeded(f"the cluster can have at most {REGION_NAMES_MAX} regions; delete some", free_bytes=0)
+    size_bytes = in_pages(command.size_bytes) if _is_small(command) else stripes_for(command.size_bytes) * STRIPE_BYTES
+    check_quota(view, context.actor, size_bytes, command.replicas)
     layout, replicas = place_stripes(view, command, context)
     if _is_small(command):
         layout = as_small(layout, command.size_bytes)
@@ -346,7 +350,7 @@ def apply_region_planned(draft: Draft, event: RegionPlanned) -> None:
         temporary=event.temporary,
         array=event.array,
     )
-    draft.regions.put(event.region_id, region)
+    put_region(draft, region)
     draft.region_ids.put(event.name, event.region_id)
     add_holdings(draft, region)
     touch_holders(draft, region)
@@ -360,7 +364,7 @@ def apply_region_ready(draft: Draft, event: RegionReady) -> None:
 def apply_region_failed(draft: Draft, event: RegionFailed) -> None:
     """Mark the region as failed, and have its lenders release their extents."""
     region = msgspec.structs.replace(_row(draft, event), state=RegionState.FAILED, error=event.error)
-    draft.regions.put(event.region_id, region)
+    put_region(draft, region)
     touch_holders(draft, region)
 
 
@@ -391,7 +395,7 @@ def apply_region_deletion_begun(draft: Draft, event: RegionDeletionBegun) -> Non
     if (alias := _row(draft, event).alias) is not None:
         draft.region_ids.remove(alias)
     region = msgspec.structs.replace(_row(draft, event), state=RegionState.DELETING, alias=None)
-    draft.regions.put(event.region_id, region)
+    put_region(draft, region)
     touch_holders(draft, region)
 
 

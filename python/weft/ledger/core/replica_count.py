@@ -29,6 +29,11 @@ def count_machines(view: View, nodes: Iterable[Node]) -> int:
     return len(machines)
 
 
+def default_replicas(view: View) -> int:
+    """The number that regions with the default have, or are about to get."""
+    return count_machines(view, view.nodes.values()) or 1
+
+
 def due_replicas(view: View, region: Region) -> int:
     """The number that a region should keep now. An offline machine counts, so its absence shows as a lack."""
     if not region.has_default_replicas:

@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from weft.ledger.core.memory_use import sum_uses
 from weft.ledger.core.receipt import marks_of
 from weft.ledger.core.state import Ledger, Marks, Rows, State, TermBegin, TermGenerations, state_digest
 from weft.model.access import MachineRecord
@@ -49,8 +50,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The state at a position. Rows are sorted by key, so equal states give equal snapshots.
 
     `terms` says where the last terms began, which identifies the log that the snapshot belongs to. Snapshots of earlier
-    versions lack `terms`, `generations`, committees, receipts, `names`, `caches`, `machines` and ranges, and earlier
-    versions ignore these fields, so the format number is the same.
+    versions lack `terms`, `generations`, committees, receipts, `names`, `caches`, `machines`, ranges and `quotas`,
+    and earlier versions ignore these fields, so the format number is the same.
     """
 
     format: int = FORMAT
@@ -81,6 +82,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     ranges: tuple[tuple[RangeId, Range], ...] = ()
     range_serial: int = 0
     key_serial: int | None = None
+    quotas: tuple[tuple[str, int], ...] = ()
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Snapshot)
@@ -102,6 +104,8 @@ def capture(state: State) -> State:
     _copy(state.machines, held.machines)
     _copy(state.ranges, held.ranges)
     held.range_serial, held.attributes_footprint = state.range_serial, state.attributes_footprint
+    _copy(state.quotas, held.quotas)
+    _copy(state.memory_uses, held.memory_uses)
     _copy(state.name_counts, held.name_counts)
     _copy(state.holdings, held.holdings)
     _copy(state.publishers, held.publishers)
@@ -142,6 +146,7 @@ def describe(held: State, answered: Iterable[Answered] = ()) -> Snapshot:
         machines=tuple(sorted(held.machines.items())),
         ranges=tuple(sorted(held.ranges.items())),
         range_serial=held.range_serial,
+        quotas=tuple(sorted(held.quotas.items())),
     )
 
 
@@ -157,6 +162,8 @@ def restore(snapshot: Snapshot) -> State:
     state.region_ids.rows.update((region.name, region_id) for region_id, region in snapshot.regions)
     state.region_ids.rows.update((region.alias, region_id) for region_id, region in snapshot.regions if region.alias)
     state.attributes_footprint = sum(attributes_footprint(region.attributes) for _, region in snapshot.regions)
+    state.memory_uses.rows.update(sum_uses(state.regions.values()))
+    state.quotas.rows.update(snapshot.quotas)
     state.attachments.rows.update(snapshot.attachments)
     state.objects.rows.update(snapshot.objects)
     state.caches.rows.update(snapshot.caches)

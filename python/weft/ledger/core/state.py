@@ -10,8 +10,8 @@ name, `holdings` lists the regions that each running node holds, `free_memory` o
 `claim_numbers` finds a workload's receipt. They are not part of the state's digest, and neither are `receipt_marks`,
 which follow from the receipts. Neither is `terms`, which says where the last terms began: a state restored from an
 older version's snapshot knows fewer of them, and is still equal. `generations` follows from the terms. `key_serial`
-numbers the secret that signed the last signed batch, and is not in the digest either. Nor is `attributes_footprint`,
-a sum over the regions.
+numbers the secret that signed the last signed batch, and is not in the digest either. Nor are `attributes_footprint`
+and `memory_uses`, which are sums over the regions.
 """
 
 from collections.abc import Iterator
@@ -31,6 +31,7 @@ from weft.model.ids import AttachmentId, ClusterId, Generation, NodeId, Position
 from weft.model.node import Node
 from weft.model.object import ObjectHash, StoredObject
 from weft.model.object_name import NamedObject, ObjectName
+from weft.model.quota import MemoryUse
 from weft.model.range import Range, RangeId
 from weft.model.receipt import Claim, Committee, SignedRun
 from weft.model.region import Region
@@ -225,11 +226,13 @@ class State:
         "ledger",
         "machines",
         "marks",
+        "memory_uses",
         "name_counts",
         "names",
         "nodes",
         "objects",
         "publishers",
+        "quotas",
         "range_serial",
         "ranges",
         "receipt_marks",
@@ -255,6 +258,8 @@ class State:
         self.ranges = Rows[RangeId, Range]()
         self.range_serial = 0
         self.attributes_footprint = 0
+        self.quotas = Rows[str, int]()
+        self.memory_uses = Rows[str, MemoryUse]()
         self.machines = Rows[NodeId, MachineRecord]()
         self.names = Rows[ObjectName, NamedObject]()
         self.name_counts = Rows[ObjectHash, int]()
@@ -292,6 +297,8 @@ class State:
         self.ranges.take_in(draft.ranges)
         self.range_serial = draft.range_serial
         self.attributes_footprint = draft.attributes_footprint
+        self.quotas.take_in(draft.quotas)
+        self.memory_uses.take_in(draft.memory_uses)
         self.machines.take_in(draft.machines)
         self.names.take_in(draft.names)
         self.name_counts.take_in(draft.name_counts)
@@ -332,12 +339,14 @@ class Draft:
         "ledger",
         "log_digest",
         "machines",
+        "memory_uses",
         "name_counts",
         "names",
         "nodes",
         "objects",
         "position",
         "publishers",
+        "quotas",
         "range_serial",
         "ranges",
         "receipt_marks",
@@ -369,6 +378,8 @@ class Draft:
         self.ranges = Overlay(state.ranges)
         self.range_serial = state.range_serial
         self.attributes_footprint = state.attributes_footprint
+        self.quotas = Overlay(state.quotas)
+        self.memory_uses = Overlay(state.memory_uses)
         self.machines = Overlay(state.machines)
         self.names = Overlay(state.names)
         self.name_counts = Overlay(state.name_counts)
@@ -426,6 +437,7 @@ def state_digest(state: State) -> Digest:
             ("nodes", sorted(state.nodes.items())),
             ("objects", sorted(state.objects.items())),
             ("publishers", sorted(state.publishers.items())),
+            ("quotas", sorted(state.quotas.items())),
             ("range_serial", [("newest", state.range_serial)] if state.range_serial else []),
             ("ranges", sorted(state.ranges.items())),
             ("regions", sorted(state.regions.items())),

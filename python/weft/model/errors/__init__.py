@@ -3,13 +3,13 @@
     WeftError
     ├── Rejected                     the caller asked for something impossible
     │   ├── NotFound                 ClusterNotFound · NodeNotFound · EndpointNotFound · RegionNotFound
-    │   │                            CacheNotFound · ChainNotFound
+    │   │                            CacheNotFound · ChainNotFound · QuotaNotFound
     │   │                            AttachmentNotFound · RouteNotFound · PlacementNotFound · NoSuitableNode
     │   │                            ModelNotAvailable · ObjectNotFound · CommitteeNotFound · ReceiptNotFound
     │   ├── Conflict                 ClusterExists · NodeExists · IncarnationRetired · RegionExists · RegionNotReady
     │   │                            RegionSealed · RegionNotSealed · RegionInUse · AttachmentConflict
     │   │                            CapacityExceeded (ArrayTooLarge) · NotYet · PositionAhead · ObjectConflict
-    │   │                            BeatReplayed · NodeBanned · RotationRefused · ObjectReplaced
+    │   │                            BeatReplayed · NodeBanned · RotationRefused · ObjectReplaced · QuotaExceeded
     │   │                            ObjectBeingDeleted · ReceiptPending · NoSnapshots · AnswerForgotten
     │   ├── Gone                     WorkerReset · PositionCompacted
     │   ├── Invalid                  MalformedJson · InvalidField · BadAddress · BodyTooLarge · MethodNotAllowed

@@ -23,6 +23,10 @@ class CacheNotFound(NotFound, code="CACHE_NOT_FOUND"):
     """No cache with that name exists. Facts: cache."""
 
 
+class QuotaNotFound(NotFound, code="QUOTA_NOT_FOUND"):
+    """The user has no own quota, or there is no default quota. Facts: user."""
+
+
 class AttachmentNotFound(NotFound, code="ATTACHMENT_NOT_FOUND"):
     """The attachment was closed, has expired or never existed. Facts: region, attachment_id."""
 
@@ -93,6 +97,14 @@ class CapacityExceeded(Conflict, code="CAPACITY_EXCEEDED"):
 
 class ArrayTooLarge(CapacityExceeded, MemoryError, code="array_too_large"):  # noqa: N818 - named like its siblings.
     """An array or a value passed to `share` does not fit in cluster memory, or a copy does not fit in local memory."""
+
+
+# Not a `CapacityExceeded`: for that, the coordinator ends the suspended programs of every user to make room.
+class QuotaExceeded(Conflict, code="QUOTA_EXCEEDED"):
+    """The request exceeds a user's quota. Facts: user, quota_bytes, held_bytes, wanted_bytes, free_bytes.
+
+    The last two are sizes of one replica: the one that was asked for, and that of the largest region that would fit.
+    """
 
 
 class NotYet(Conflict, code="NOT_YET"):
