@@ -16,7 +16,7 @@ from weft.jobs.disk import choose_disk
 from weft.jobs.job_sizes import JobSizes
 from weft.jobs.messages import warn
 from weft.jobs.outage_notice import OUTAGE_TIMEOUT_S
-from weft.jobs.planning import choose_mode, plan, plan_in_job, region_safe_name
+from weft.jobs.planning import choose_mode, plan, plan_in_job, region_safe_name, within_quota
 from weft.jobs.preload_library import run_by_library
 from weft.jobs.sizes import for_swap, without_other_jobs
 from weft.jobs.slurm.description import read_job
@@ -116,6 +116,9 @@ def run(
                 coordinator, local, remote, replicas, may_be_alone=chosen == "library", has_disk=space is not None
             )
     sizes = for_swap(sizes) if chosen == "swap" else replace(sizes, disk_bytes=space.size_bytes if space else 0)
+    if chosen == "swap" and remote is None and url is not None:
+        with failures_as_sentences():
+            sizes = within_quota(url, sizes)
     if verbose:
         warn(sizes.describe())
         if chosen == "library":

@@ -4,18 +4,22 @@ import os
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from weft import config
+from weft.api.client.own_actor import own_user
 from weft.client.cluster import connect
 from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import report_machine
 from weft.jobs.job_sizes import JobSizes
 from weft.jobs.messages import warn
-from weft.jobs.sizes import Sizes, plan_sizes, plan_sizes_alone
+from weft.jobs.sizes import REMOTE_BYTES_MIN, Sizes, plan_sizes, plan_sizes_alone
 from weft.jobs.swap.obstacles import find_swap_obstacle
 from weft.jobs.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
 from weft.model.errors import ClusterNotFound, Disconnected, TimedOut, Unavailable, Unreachable
 from weft.model.sizes import parse_size
+from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.command_failed import CommandFailed
 from weft.runtime.container import in_container
 
@@ -71,6 +75,16 @@ def plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int) 
     if lack is not None and planned.tasks.is_first:
         warn(lack)
     return url if sizes.remote_bytes else None, sizes
+
+
+def within_quota(url: str, sizes: Sizes) -> Sizes:
+    """Shrink a swap area to what is left of the user's quota. If too little is left, the coordinator explains that."""
+    with connect(url, timeout=TIMEOUT_S) as cluster:
+        left_bytes = cluster.ask(cluster.coordinator.quotas()).left_bytes(own_user())
+    if left_bytes is None:
+        return sizes
+    fitting_bytes = left_bytes // sizes.replicas // STRIPE_BYTES * STRIPE_BYTES
+    return replace(sizes, remote_bytes=min(sizes.remote_bytes, max(REMOTE_BYTES_MIN, fitting_bytes)))
 
 
 def choose_mode(program: Path, way: str | None) -> tuple[str, str]:

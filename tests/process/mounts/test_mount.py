@@ -117,6 +117,21 @@ def test_file_copied_into_regions_is_a_sealed_region(nodes: ObjectCluster, folde
     assert not nodes.cluster.regions()
 
 
+def test_region_stays_if_its_new_content_exceeds_the_quota(nodes: ObjectCluster, folder: Path) -> None:
+    assert nodes.command("quota", "set", "--default", "2MiB").returncode == 0
+    try:
+        with (folder / "regions/grown").open("wb", buffering=0) as file:
+            for part in (b"old", b"er"):
+                file.write(part)
+                os.close(os.dup(file.fileno()))
+            file.write(CONTENT)
+            with pytest.raises(OSError, match="quota"):
+                file.close()
+        assert nodes.cluster.region("grown").size_bytes == len(b"older")
+    finally:
+        nodes.command("quota", "remove", "--default")
+
+
 def test_array_is_a_npy_file(nodes: ObjectCluster, folder: Path) -> None:
     array = nodes.cluster.array("features", (3_000, 7), "f4")
     array[...] = expected = np.arange(21_000).reshape(-1, 7)

@@ -235,6 +235,23 @@ def test_job_fills_the_pool_then_the_disk_then_a_new_lender(own_pool, folder):
     assert f"on the disk of {folder}" in end(job)
 
 
+def test_job_uses_its_quota_and_continues_on_the_disk(own_pool, folder):
+    def held_bytes():
+        return own_pool.cluster.ask(own_pool.cluster.coordinator.quotas()).users[0].held_bytes
+
+    own_pool.lend("a", 256)
+    own_pool.cluster.region("kept", size=4 * MIB)
+    own_pool.command("quota", "set", "--default", "30MiB")
+    job = run(own_pool, folder, "--local 24MiB", "grow 192")
+    # On a busy machine, a request may be late and go to the disk.
+    wait_until(lambda: held_bytes() == 30 * MIB)
+    do(job, "check")
+    said = end(job)
+    assert said.count(f"the job continues on the disk of {folder}, because ") == 1, said
+    assert re.search(rf"quota of 30.0 MiB .* run/[^/ ]+-{job.pid}-\w+ \(26.0 MiB\), kept \(4.0 MiB\)", said), said
+    assert "exceeded" not in said
+
+
 def test_top_shows_a_job_that_is_only_on_its_disk(own_pool, folder):
     def listed():
         return own_pool.cluster.ask(own_pool.cluster.coordinator.overview()).jobs

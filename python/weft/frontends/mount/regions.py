@@ -19,6 +19,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
+from weft.api.client.own_actor import own_user
 from weft.api.regions import RegionInfo
 from weft.client.cluster import Cluster
 from weft.client.regions.array_link import RegionKey
@@ -37,7 +38,9 @@ from weft.frontends.mount.errors_and_attributes import (
 )
 from weft.frontends.mount.open_files import OpenFiles, SharedFile
 from weft.model.attachment import LOCAL_BYTES_MIN
-from weft.model.errors import BadArgument, CapacityExceeded, RegionInUse, RegionNotFound
+from weft.model.errors import BadArgument, CapacityExceeded, QuotaExceeded, RegionInUse, RegionNotFound
+from weft.model.sizes import format_size
+from weft.model.stripes import STRIPE_BYTES, stripes_for
 
 _PART_BYTES: Final = 8 << 20
 _COPIED_LOCAL_BYTES: Final = 4 * _PART_BYTES
@@ -241,8 +244,22 @@ class RegionsFolder:
                     wanted_bytes=size_bytes,
                     free_bytes=free_bytes,
                 )
+            self._check_quota(before.info, size_bytes)
             before.delete()
         self._made.discard(name)
+
+    def _check_quota(self, before: RegionInfo, size_bytes: int) -> None:
+        """Raise `QuotaExceeded` if a region of this size does not fit in place of another."""
+        user = own_user()
+        left_bytes = self._cluster.ask(self._cluster.coordinator.quotas()).left_bytes(user)
+        added_bytes = (stripes_for(size_bytes) - stripes_for(before.size_bytes)) * STRIPE_BYTES * before.replicas
+        if left_bytes is not None and added_bytes > left_bytes:
+            raise QuotaExceeded(
+                f"region {before.name!r} stays as it is: its new content exceeds the quota of {user} by "
+                f"{format_size(added_bytes - left_bytes)}; delete other data, or raise the quota with `weft quota set`",
+                user=user,
+                wanted_bytes=size_bytes,
+            )
 
 
 class _AttachedRegion:

@@ -16,7 +16,7 @@ from weft.jobs.outage_notice import OutageNotice
 from weft.jobs.sizes import Sizes
 from weft.jobs.supervision.region_retries import RegionRetries
 from weft.model.constants import MIB
-from weft.model.errors import CapacityExceeded, TimedOut, WeftError
+from weft.model.errors import CapacityExceeded, QuotaExceeded, TimedOut, WeftError
 from weft.model.sizes import format_size
 
 # A region smaller than this is not worth its connections.
@@ -121,9 +121,14 @@ class LenderRegions:
         name, replicas, wanted_bytes = f"{self._name}/{next(self._serials)}", self._sizes.replicas, size_bytes
         # The free memory is only an upper bound: replicas need space on different lenders.
         while wanted_bytes >= min(size_bytes, _LAST_REGION_BYTES_MIN):
-            with suppress(CapacityExceeded):
+            try:
                 return RemoteRegion(cluster, name, wanted_bytes, replicas=replicas, say=self._send, job=self._job)
-            wanted_bytes = min(wanted_bytes, cluster.capacity().free_bytes // replicas) // 2
+            except QuotaExceeded as refusal:
+                if not 0 < refusal.free_bytes < wanted_bytes:
+                    raise
+                wanted_bytes = refusal.free_bytes
+            except CapacityExceeded:
+                wanted_bytes = min(wanted_bytes, cluster.capacity().free_bytes // replicas) // 2
         lack = "the other machines are full" if replicas == 1 else f"fewer than {replicas} lenders have free memory"
         raise CapacityExceeded(f"{lack}; `weft up` on another machine lends more")
 

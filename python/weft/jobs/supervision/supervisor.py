@@ -240,6 +240,7 @@ class Supervisor:
         with suppress(*_SHORTAGES):
             self._budget.note(use)
         self._regions.report(use)
+        self._regions.warn_of_quota(use)
         self._outage.check(time.monotonic())
         self._disk_notice.note(use, time.monotonic())
         with suppress(*_SHORTAGES):

@@ -11,9 +11,10 @@ import msgspec
 
 from weft.client.regions.region_of_other_process import RemoteRegion, Say
 from weft.jobs.disk import Disk
+from weft.jobs.messages import warn
 from weft.jobs.supervision.lender_regions import LenderRegions
 from weft.jobs.supervision.use import Use
-from weft.model.errors import CapacityExceeded, WeftError
+from weft.model.errors import CapacityExceeded, QuotaExceeded, WeftError
 
 
 class TemporaryRegions:
@@ -34,6 +35,7 @@ class TemporaryRegions:
         self._added = threading.Condition()
         self._requests = SimpleQueue[Callable[[], None] | None]()
         self._is_stopped = False
+        self._quota_notice, self._has_warned_of_quota = "", False
 
     @property
     def is_only_on_disk(self) -> bool:
@@ -76,6 +78,12 @@ class TemporaryRegions:
         if regions := list(self._regions.values()):
             regions[0].report(msgspec.structs.asdict(use), use.budget_bytes)
 
+    def warn_of_quota(self, use: Use) -> None:
+        """Say once that a quota has sent pages to the disk. The pager asks early, so a file alone is no news."""
+        if self._quota_notice and use.disk_bytes and not self._has_warned_of_quota:
+            self._has_warned_of_quota = True
+            warn(self._quota_notice)
+
     def _answer(self, size_bytes: int) -> None:
         try:
             self._add(size_bytes)
@@ -106,7 +114,11 @@ class TemporaryRegions:
 
     def _add_file(self, size_bytes: int, refusal: Exception) -> None:
         file = self._disk.make_file(size_bytes)
-        self.disk_reason = f"the disk of {file.folder}, because {refusal}"
+        cause = str(refusal)
+        if isinstance(refusal, QuotaExceeded):
+            self._quota_notice = f"the job continues on the disk of {file.folder}, because {cause}"
+            cause = "its user's quota was used up"
+        self.disk_reason = f"the disk of {file.folder}, because {cause}"
         self._send("disk_region", file._asdict())
 
     def _free(self, number: int) -> None:
