@@ -223,6 +223,8 @@ sim: build  ## SEEDS=200 clusters of 50 machines in virtual time, each judged af
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,200) $(SEED_OPTION) --agents 6 --regions
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,100) $(SEED_OPTION) --agents 10 --members 4
+	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,40) $(SEED_OPTION) --agents 4 --quotas
+	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(call SEED_COUNT,20) $(SEED_OPTION) --agents 4 --quotas --members 4
 	@$(PYTHON) -m tests.simulation.administration --jobs $$(nproc) --seeds $(call SEED_COUNT,500) $(SEED_OPTION)
 
 FUZZ_SECONDS = $(or $(SECONDS),300)

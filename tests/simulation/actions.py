@@ -16,6 +16,7 @@ from tests.simulation.watcher import Watcher
 from weft.api.client.flow import Flow
 from weft.ledger.core.region import USABLE_STATES
 from weft.model.object import ObjectHash
+from weft.model.quota import EVERY_USER
 from weft.model.stripes import STRIPE_BYTES
 from weft.testing.cluster import Cluster, question, questions
 from weft.testing.coordinator_machine import HOSTNAME, Host
@@ -29,6 +30,8 @@ _REGIONS_MAX: Final = 6
 """Number of region names; few, so that programs use the same regions."""
 _TEMPORARY: Final = "r5"
 """The region that is deleted with its last attachment."""
+_USERS: Final = ("ada", "ada", None)
+"""Of the programs: two compete for one quota, and one reports no user."""
 _JOBS_MAX: Final = 24
 """Most jobs that one program runs at once."""
 _SLOT_WAIT_MS: Final = 3_000
@@ -63,16 +66,19 @@ class Actions:
 
     MORE_WEIGHTS: ClassVar[dict[str, float]] = {}
 
-    def __init__(self, cluster: Cluster, rng: random.Random, *, uses_regions: bool = False) -> None:
+    def __init__(
+        self, cluster: Cluster, rng: random.Random, *, uses_regions: bool = False, uses_quotas: bool = False
+    ) -> None:
         self.cluster = cluster
         self.rng = rng
         self.contents = Contents()
-        self.borrowers = [Borrower(cluster, f"p{order}", self.contents) for order in range(3)]
+        self.borrowers = [Borrower(cluster, f"p{order}", self.contents, user) for order, user in enumerate(_USERS)]
         self.operator = Borrower(cluster, "operator", self.contents)
         self.tenants = [Tenant(cluster, f"t{order}") for order in range(2)]
         self.watchers = [Watcher(cluster, f"w{order}") for order in range(2)]
         self._returns_s: list[tuple[float, Callable[[], None]]] = []
         weights = {**WEIGHTS, **(REGION_WEIGHTS if uses_regions else {}), **self.MORE_WEIGHTS}
+        weights |= QUOTA_WEIGHTS if uses_quotas else {}
         self._table = [(weight, getattr(self, name)) for name, weight in weights.items()]
         self._total = sum(weight for weight, _ in self._table)
 
@@ -322,6 +328,30 @@ class Actions:
             temporary = name == _TEMPORARY
             planned = questions.plan_region(name, size_bytes, lenders, replicas=replicas, temporary=temporary)
             borrower.ask(f"plan {name}", planned)
+
+    def plan_many(self) -> None:
+        """Every program creates a small region at the same moment."""
+        for borrower in self.borrowers:
+            if not borrower.is_busy:
+                name, size_bytes = self._region(), self.rng.randint(1, 8) * STRIPE_BYTES
+                planned = questions.plan_region(name, size_bytes, replicas=self.rng.choice([1, 2, "default"]))
+                borrower.ask(f"plan {name}", planned)
+
+    def add_replicas(self) -> None:
+        """A program raises the replicas of a region, which may be another user's."""
+        if (borrower := self._borrower()) is not None:
+            name = self._region()
+            borrower.ask(f"add replicas to {name}", questions.add_replicas(name, self.rng.choice([2, 3])))
+
+    def change_quota(self) -> None:
+        """An operator sets or removes a user's quota, or the default."""
+        if self.operator.is_busy:
+            return
+        user, size_bytes = self.rng.choice(["ada", EVERY_USER]), self.rng.choice([0, 8, 12, 20, 40]) * STRIPE_BYTES
+        if self.rng.random() < 0.2:
+            self.operator.ask(f"remove the quota of {user}", question("remove_quota", user=user))
+        else:
+            self.operator.ask(f"set the quota of {user}", question("set_quota", user=user, size_bytes=size_bytes))
 
     def attach(self) -> None:
         """A program attaches a region, mostly an existing one in a valid mode, sometimes any region in any mode."""
@@ -617,3 +647,15 @@ REGION_WEIGHTS: Final[dict[str, float]] = {
     "seal": 0.4,
 }
 """What differs in runs that are about the content of regions."""
+
+QUOTA_WEIGHTS: Final[dict[str, float]] = {
+    "change_quota": 10,
+    "plan_many": 25,
+    "add_replicas": 8,
+    "delete_region": 30,
+    "plan_region": 4,
+    "attach": 4,
+    "run_jobs": 0,
+    "put_object": 0,
+}
+"""What differs in runs that are about quotas."""

@@ -7,6 +7,7 @@ expected.
 import asyncio
 import contextlib
 import hashlib
+from collections import Counter
 from typing import NamedTuple
 
 from tests.simulation.observer import ObservedCluster
@@ -37,14 +38,15 @@ class Hold(NamedTuple):
 class Borrower:
     """One program on a separate machine."""
 
-    def __init__(self, cluster: ObservedCluster, name: str, contents: Contents) -> None:
+    def __init__(self, cluster: ObservedCluster, name: str, contents: Contents, user: str | None = None) -> None:
         self.name = name
         self._contents = contents
         self.holds: list[Hold] = []
         self.under_way = 0
+        self.refusals = Counter[str]()
         self._cluster = cluster
         self._process = cluster.program(name)
-        self._http = SimulatedHttp(cluster.network, self._process, HOSTNAME)
+        self._http = SimulatedHttp(cluster.network, self._process, HOSTNAME, user and f"{user}@{name}")
 
     @property
     def is_busy(self) -> bool:
@@ -121,6 +123,7 @@ class Borrower:
             result = await run_async(flow, self._http, self._process.clock, self._process.rng)
         except WeftError as error:
             self._note(f"{what}: {error.code}")
+            self.refusals[error.code] += 1
             return None
         else:
             self._note(f"{what}: done")

@@ -10,8 +10,8 @@ from weft.testing.lying_member import Lie
 class ChainActions(Actions):
     MORE_WEIGHTS: ClassVar[dict[str, float]] = {"lie": 3, "wipe_member": 1, "cut_members": 2, "replace_writer": 0.5}
 
-    def __init__(self, cluster, rng, *, uses_regions=False):
-        super().__init__(cluster, rng, uses_regions=uses_regions)
+    def __init__(self, cluster, rng, **modes):
+        super().__init__(cluster, rng, **modes)
         self.liars = rng.sample(range(len(cluster.hosts)), cluster.chain.chain.faults_max)
         for watcher in self.watchers:
             watcher.position, watcher._due, watcher._since = 1, (2, 0), "1"  # The chain begins after a snapshot.

@@ -9,8 +9,10 @@ from collections.abc import Callable
 from typing import Final
 
 from tests.simulation.observer import ObservedCluster
+from tests.simulation.quotas import count_held, find_excess
 from tests.simulation.watcher import Seen, Watcher
 from weft.ledger.availability.layer import commit_to
+from weft.ledger.core.memory_use import held_bytes
 from weft.ledger.core.replay import follow
 from weft.ledger.core.state import State, state_digest
 from weft.ledger.journal.envelope import Kind, wrap
@@ -69,6 +71,8 @@ class Judge:
             raise BrokenError(f"{known - len(rows)} batches that were synced are gone from the journal")
         for row in rows[known:]:
             sealed = unseal(row.body, Position(row.position))
+            if (excess := find_excess(self.state, sealed.batch)) is not None:
+                raise BrokenError(excess)
             self.state.merge(follow(self.state, sealed))
             self.batches.append(sealed.batch)
             self.digests.append(sealed.digest)
@@ -262,6 +266,15 @@ def invariant_reserved_memory_is_correct(judge: Judge) -> None:
             raise BrokenError(
                 f"{node.node_id} is charged with {node.reserved_bytes} bytes and holds {charged.get(node.node_id, 0)}"
             )
+
+
+def invariant_memory_uses_are_correct(judge: Judge) -> None:
+    """The total that a quota limits is the sum of the user's regions, also in a state that came from a snapshot."""
+    for state in (judge.state, *(host.state for host in judge.cluster.hosts if host.state is not None)):
+        counted = count_held(state)
+        for user in sorted({*counted, *state.memory_uses.keys()}):
+            if (total := held_bytes(state, user)) != counted[user]:
+                raise BrokenError(f"user {user!r} is charged with {total} bytes and holds {counted[user]}")
 
 
 def invariant_layouts_do_not_overlap(judge: Judge) -> None:

@@ -33,7 +33,7 @@ from weft.ledger.core.state import State, state_digest
 from weft.ledger.journal.envelope import Kind, unwrap
 from weft.model.availability import LayerStanding
 from weft.model.batch import unseal
-from weft.model.errors import JournalDamaged
+from weft.model.errors import JournalDamaged, QuotaExceeded
 from weft.model.events import (
     ClusterDestroyed,
     ExtentCopied,
@@ -100,6 +100,7 @@ class Simulation:
         agents: int = AGENTS,
         steps: int = STEPS,
         uses_regions: bool = False,
+        uses_quotas: bool = False,
         members: int = 0,
         out: TextIO | None = None,
     ) -> None:
@@ -119,7 +120,9 @@ class Simulation:
             members=members,
             out=out,
         )
-        self.actions = (ChainActions if members else Actions)(self.cluster, rng, uses_regions=uses_regions)
+        self.actions = (ChainActions if members else Actions)(
+            self.cluster, rng, uses_regions=uses_regions, uses_quotas=uses_quotas
+        )
         self.judge = Judge(self.cluster)
         self.judge.watchers = self.actions.watchers
         self._rng = rng
@@ -374,6 +377,7 @@ class Simulation:
         counts["Copied"] = sum(isinstance(event, ExtentCopied) for event in events)
         counts["Flushed"] = self.actions.contents.flushes
         counts["Read"] = self.actions.contents.reads
+        counts["OverQuota"] = sum(one.refusals[QuotaExceeded.code] for one in self.actions.borrowers)
         counts["Beats"] = self.cluster.observer.heartbeat_count
         return counts
 
@@ -417,7 +421,7 @@ def _run(seed: int, flags: argparse.Namespace) -> tuple[bool, str]:
         with contextlib.ExitStack() as stack:
             out = stack.enter_context(Path(flags.trace).open("w")) if flags.trace else None
             flagged = {"agents": flags.agents, "steps": flags.steps, "uses_regions": flags.regions}
-            outcome = Simulation(seed, **flagged, members=flags.members, out=out).run()
+            outcome = Simulation(seed, **flagged, uses_quotas=flags.quotas, members=flags.members, out=out).run()
     except SimulationFailedError as error:
         report = [f"seed {seed} FAILED at step {error.step}: {error.what}"]
         if flags.last:
@@ -425,6 +429,7 @@ def _run(seed: int, flags: argparse.Namespace) -> tuple[bool, str]:
         report.append(
             f"    reproduce: python -m tests.simulation.sim --seed {seed} --agents {flags.agents} --steps {flags.steps}"
             + (" --regions" if flags.regions else "")
+            + (" --quotas" if flags.quotas else "")
             + (f" --members {flags.members}" if flags.members else "")
         )
         return False, "\n".join(report)
@@ -444,6 +449,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--agents", type=int, default=AGENTS, help="machines in each cluster")
     parser.add_argument("--steps", type=int, default=STEPS, help="actions in each run")
     parser.add_argument("--regions", action="store_true", help="mostly use regions; best with few machines")
+    parser.add_argument("--quotas", action="store_true", help="change quotas, and compete for them")
     parser.add_argument("--members", type=int, default=0, help="run this many coordinators as a chain")
     parser.add_argument("--jobs", type=int, default=1, help="processes that share the seeds")
     parser.add_argument("--last", type=int, default=12, help="lines of the trace to print for a failure")

@@ -22,9 +22,11 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 import msgspec
+from msgspec.structs import replace
 
 from weft.api.client.interfaces import AsyncStreamed, Request, Response
 from weft.api.server.asgi import ASGIApp
+from weft.model.actor import ACTOR_HEADER
 from weft.model.errors import Disconnected, TimedOut, Unreachable, WeftError
 from weft.runtime.interfaces import Answer
 from weft.testing.loop import OWNER, SimulatedLoop
@@ -346,14 +348,16 @@ class Network:
 
 
 class SimulatedHttp:
-    """The client's `AsyncHttp` from one process to one address."""
+    """The client's `AsyncHttp` from one process to one address. Its requests name `actor`, if there is one."""
 
-    def __init__(self, network: Network, source: Process, target: str) -> None:
-        self._network, self._source, self._target = network, source, target
+    def __init__(self, network: Network, source: Process, target: str, actor: str | None = None) -> None:
+        self._network, self._source, self._target, self._actor = network, source, target, actor
 
     async def send(self, request: Request, timeout_s: float) -> Response:
         """Return the response within the timeout."""
         target = self._target if request.at is None else request.at.removeprefix("http://")
+        if self._actor is not None:
+            request = replace(request, headers={**request.headers, ACTOR_HEADER: self._actor})
         return await self._network.send(self._source, target, request, timeout_s)
 
     def stream(self, request: Request, quiet_s: float) -> AbstractAsyncContextManager[AsyncStreamed]:
