@@ -17,6 +17,7 @@ FROM_STATE: Final = frozenset(
         "list_endpoints",
         "list_names",
         "list_objects",
+        "list_quotas",
         "list_receipts",
         "list_regions",
         "list_storage_nodes",
