@@ -18,6 +18,7 @@ FROM_STATE: Final = frozenset(
         "list_items",
         "list_names",
         "list_objects",
+        "list_quotas",
         "list_receipts",
         "list_regions",
         "list_risks",
