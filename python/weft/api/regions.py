@@ -240,8 +240,8 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     `silent` are lenders that are unresponsive. Their part of the region cannot be read until they do. `alias` is the
     name of a shared value, by which its region is found too. `created_by` is `USER@HOST`, as the client reported it.
     With `interrupted_flush`, it is damaged because it mixes old and new pages. An array is `resizable` from its
-    first resize or repair on. `condition` is its health, and `reason` explains any but `healthy`. Answers to commands
-    may leave it `unknown`.
+    first resize or repair on. `condition` is its health, and `reason` explains any but `healthy`. It is left out if it
+    is `unknown`, as in the answers to some commands.
     """
 
     name: str
@@ -403,7 +403,13 @@ REGIONS: Final[tuple[Route, ...]] = (
         status=201,
         body=RegionBody,
         reply=RegionInfo,
-        errors=(errors.ClusterNotFound, errors.RegionExists, errors.CapacityExceeded, *WRITE_ERRORS),
+        errors=(
+            errors.ClusterNotFound,
+            errors.RegionExists,
+            errors.CapacityExceeded,
+            errors.QuotaExceeded,
+            *WRITE_ERRORS,
+        ),
     ),
     Route(
         operation="list_regions",
@@ -456,7 +462,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         summary="Raise a region's number of replicas. The copies are made in the background.",
         body=ReplicasBody,
         reply=RegionInfo,
-        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.CapacityExceeded, *WRITE_ERRORS),
+        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.CapacityExceeded, errors.QuotaExceeded, *WRITE_ERRORS),
     ),
     Route(
         operation="open_attachment",
