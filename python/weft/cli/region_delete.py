@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from weft.api.client.own_actor import own_actor
+from weft.api.client.own_actor import own_user
 from weft.api.items import Item
 from weft.cli.connection import json_option, with_cluster
 from weft.cli.item_tables import item_table
@@ -52,9 +52,8 @@ def delete_regions(
     if user == "" or not (names or user or unused_ms):
         raise click.UsageError("say what to delete: one or more names, --user USER, or --unused-for TIME")
     items, is_filtered = _select(cluster, names, user, unused_ms), bool(user or unused_ms)
-    own_user = own_actor().rpartition("@")[0]
     # Whoever types a name knows what it is, even if no owner was reported.
-    foreign = [item for item in items if item.owner != own_user and (item.owner or not names)]
+    foreign = [item for item in items if item.owner != own_user() and (item.owner or not names)]
     if not as_json and not items:
         click.echo("nothing matches; `weft region list` shows the owners and last uses")
     elif not as_json and (foreign or is_filtered or len(items) > 1):

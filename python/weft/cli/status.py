@@ -182,9 +182,16 @@ def _node_table(shown: Status) -> Table:
 
 
 def _user_table(users: Sequence[UserOverview]) -> Table:
-    table = new_table("user (self-reported)", ">memory", ">regions", "hosts")
+    table = new_table("user (self-reported)", ">memory", ">quota", ">caches", ">regions", "hosts")
     for one in users:
-        table.add_row(one.user or "-", format_size(one.held_bytes), str(one.regions), ", ".join(one.hosts) or "-")
+        table.add_row(
+            one.user or "-",
+            format_size(one.held_bytes),
+            "-" if one.quota_bytes is None else format_size(one.quota_bytes),
+            format_size(one.cache_bytes) if one.cache_bytes else "-",
+            str(one.regions),
+            ", ".join(one.hosts) or "-",
+        )
     return table
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from harness.waiting import wait_until
 from tests.process.conftest import MIB
-from weft.api.client.own_actor import own_actor
+from weft.api.client.own_actor import own_user
 from weft.cli import region_delete
 
 pytestmark = pytest.mark.process
@@ -38,7 +38,7 @@ def test_list_shows_owner_age_and_last_use(lab):
         shown = " ".join(lab.command("region", "list").stdout.replace("│", "").split())
     assert "hers dict" in shown
     assert "healthy, sealed eve < 1 h ago 1 < 1 min -" in shown
-    assert f"mapped 1.0 MiB healthy {own_actor().rpartition('@')[0]} in use 1 < 1 min exclusive by tests" in shown
+    assert f"mapped 1.0 MiB healthy {own_user()} in use 1 < 1 min exclusive by tests" in shown
     assert "2.0 MiB of mapped" in shown
 
 

@@ -17,11 +17,13 @@ from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.last_use import LastUse
 from weft.coordinator.repair.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
+from weft.ledger.core.memory_use import use_of
 from weft.ledger.core.node import existing_node
 from weft.ledger.core.region import existing_region
+from weft.ledger.core.replica_count import default_replicas
 from weft.model.ids import NodeId, parse_node_id, parse_region_name
-from weft.model.item_names import job_of
-from weft.model.region import Region, RegionState
+from weft.model.item_names import item_name
+from weft.model.region import Region
 from weft.runtime.interfaces import Clock
 
 _NOT_ASSESSED: Final = object()
@@ -52,9 +54,9 @@ class ItemHandlers:
     async def show_item(self, call: Call) -> ItemDetail:
         """GET /item. The name of one region of a job stands for only that region."""
         state, name, sight = self._writer.state, parse_region_name(call.query.name), self._judge.sight()
-        of_job = [] if name in state.region_ids else [one for one in state.regions.values() if job_of(one) == name]
-        regions = of_job or [existing_region(state, name)]
-        (item,) = self._describe(self._summarize({name if of_job else regions[0].alias or name: regions}, sight))
+        group = [] if name in state.region_ids else [one for one in state.regions.values() if item_name(one) == name]
+        regions = group or [existing_region(state, name)]
+        (item,) = self._describe(self._summarize({name if group else regions[0].alias or name: regions}, sight))
         opened = (state.attachments.get(key) for region in regions for key in region.attachment_ids)
         reports, parts = self._faults.reports, parts_of(regions, sight)
         return ItemDetail(
@@ -99,6 +101,7 @@ class ItemHandlers:
     def _describe(self, summaries: Sequence[Summary]) -> list[Item]:
         state, now_ms, rates = self._writer.state, self._clock.now_ms(), self._faults.rates
         traffic = region_traffic(self._beats.heard, self._beats.silent())
+        replicas = default_replicas(state)
 
         def describe(summary: Summary) -> Item:
             regions = summary.regions
@@ -112,7 +115,7 @@ class ItemHandlers:
                 age_ms=max(0, now_ms - summary.created_at_ms),
                 idle_ms=summary.idle_ms,
                 size_bytes=summary.size_bytes,
-                held_bytes=sum(map(_held_bytes, regions)),
+                held_bytes=sum(use_of(region).total_bytes(replicas) for region in regions),
                 replicas=min(region.replicas_wanted for region in regions),
                 condition=summary.verdict.condition,
                 reason=summary.verdict.reason,
@@ -131,7 +134,3 @@ def _latest(idle_times_ms: Sequence[int | None]) -> int | None:
     """The idle time of an item, from those of its regions."""
     known = [one for one in idle_times_ms if one is not None]
     return min(known) if len(known) == len(idle_times_ms) or 0 in known else None
-
-
-def _held_bytes(region: Region) -> int:
-    return 0 if region.state is RegionState.FAILED else region.reserved_bytes * region.replicas_wanted

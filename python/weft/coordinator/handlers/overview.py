@@ -227,7 +227,7 @@ class OverviewHandlers:
         jobs, ledger = describe_jobs(state, self._faults), self._layers.describe_ledger()
         failed = describe_failed_jobs(self._faults, self._beats)
         regions = self._regions.describe(state, region_traffic(self._beats.heard, silent))
-        engines = self._engines()
+        engines, caches = self._engines(), self._caches.summaries()
         coordinators = self._machines.describe_coordinators()
         unavailable = self._repair.replication.count_unavailable(_OBJECTS_LOOKED_AT_MAX)
         troubles = [
@@ -244,8 +244,8 @@ class OverviewHandlers:
             "jobs": jobs,
             "failed_jobs": failed,
             "regions": regions,
-            "users": self._users.describe(state),
-            "caches": self._caches.summaries(),
+            "users": self._users.describe(state, caches),
+            "caches": caches,
             "engines": engines[:OVERVIEW_ROWS_MAX],
             "log": [] if self._newest is None else self._newest.describe(),
             "ledger": ledger,

@@ -17,13 +17,13 @@ from weft.model.actor import user_of
 from weft.model.commands import RemoveQuota, SetQuota
 from weft.model.errors import InvalidField, QuotaExceeded, QuotaNotFound
 from weft.model.events import Event, QuotaRemoved, QuotaSet
+from weft.model.item_names import item_name
 from weft.model.quota import EVERY_USER, QUOTAS_MAX
 from weft.model.region import Region
 from weft.model.sizes import format_size, format_sizes
 from weft.model.stripes import STRIPE_BYTES
 
 _ITEMS_MAX: Final = 3
-_PART_OF_PROGRAM: Final = re.compile(r"((?:run|private)/[^/]+)/[0-9]+")
 _VERSION_OF_VALUE: Final = re.compile(r"shared/(.+)-[0-9a-f]{16}")
 
 
@@ -118,9 +118,6 @@ def _largest_items(view: View, user: str) -> list[tuple[str, int]]:
 
 
 def _item_name(region: Region) -> str:
-    """The name that the user knows. The regions of a job, or of a private attachment, have one together."""
-    if region.temporary and (part := _PART_OF_PROGRAM.fullmatch(region.name)):
-        return part[1]
     if region.temporary and (version := _VERSION_OF_VALUE.fullmatch(region.name)):
         return f"a version of {version[1]} that is being written or still read"
-    return region.alias or region.name
+    return item_name(region)
