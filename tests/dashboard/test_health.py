@@ -51,6 +51,8 @@ def test_open_panels_follow_what_a_failure_would_lose(page: BrowserPage) -> None
         wait_until(lambda: {"guest/list", "sales"} <= rows(page, "risk").keys())
         items = wait_for_agreement(page, pool.url)["items"]
         assert {name: facts[0] for name, facts in items.items()} == {"guest/list": "array", "sales": "value"}
+        assert run_command(pool.url, SECRET, "quota", "set", items["sales"][3], "1MiB").exit_code == 0
+        page.wait_for_text("#user-rows", "40.0 KiB of a quota of 1.0 MiB")
         picture(page, "panel-changed")
 
         open_item(page, "guest/list")
