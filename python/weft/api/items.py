@@ -21,8 +21,8 @@ ItemOrder = Literal["health", "name", "owner", "size", "age", "last_use"]
 class Item(msgspec.Struct, frozen=True, kw_only=True):
     """An item. `name` is the one that its user gave, and `description` a dtype and shape, or a job's command.
 
-    `owner` is the user that created it, as the client reported it. `held_bytes` is what a quota counts. `idle_ms` is the
-    time since its last use: 0 while it is attached, and null while that is unknown. `reason` explains a `condition`
+    `owner` is the user that created it, as the client reported it. `held_bytes` is what a quota counts. `idle_ms` is
+    the time since its last use: 0 while it is attached, and null while that is unknown. `reason` explains a `condition`
     other than `healthy`. `holders` are the first programs that have it attached.
     """
 

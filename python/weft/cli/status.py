@@ -187,12 +187,18 @@ def _user_table(users: Sequence[UserOverview]) -> Table:
         table.add_row(
             one.user or "-",
             format_size(one.held_bytes),
-            "-" if one.quota_bytes is None else format_size(one.quota_bytes),
+            _quota_words(one),
             format_size(one.cache_bytes) if one.cache_bytes else "-",
             str(one.regions),
             ", ".join(one.hosts) or "-",
         )
     return table
+
+
+def _quota_words(user: UserOverview) -> str:
+    if user.quota_bytes is None:
+        return "-"
+    return format_size(user.quota_bytes) + (", exceeded" if user.held_bytes > user.quota_bytes else "")
 
 
 def _engine_table(engines: Sequence[EngineOverview]) -> Table:

@@ -6,7 +6,7 @@ from typing import Final
 from weft.model.actor import user_of
 from weft.model.region import Region
 
-_OF_JOB: Final = re.compile(r"(run/[^/]*-\d+-[0-9a-f]{8})/\d+")
+_OF_JOB: Final = re.compile(r"(run/[^/]*-\d+-[0-9a-f]+)/\d+")
 _OF_PRIVATE_ATTACHMENT: Final = re.compile(r"(private/[^/]+)/\d+")
 
 

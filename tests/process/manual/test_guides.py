@@ -75,6 +75,7 @@ def replay(guide: Path, folder: Path) -> Iterator[tuple[Step, int, str]]:
         for name, terminal in typed_at.items():
             # Everything runs as root, and each machine has the name of its user.
             terminal.type("console", f"export SUDO_USER={name}")
+            terminal.type("pycon", f"__import__('os').environ['SUDO_USER'] = {name!r}")
         for step in steps_of(text):
             terminal = typed_at[step.machine]
             prepare(step, terminal, hosts[names.index(step.machine)], stack)
