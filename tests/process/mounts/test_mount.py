@@ -128,6 +128,7 @@ def test_region_stays_if_its_new_content_exceeds_the_quota(nodes: ObjectCluster,
             with pytest.raises(OSError, match="quota"):
                 file.close()
         assert nodes.cluster.region("grown").size_bytes == len(b"older")
+        (folder / "regions/grown").unlink()
     finally:
         nodes.command("quota", "remove", "--default")
 
