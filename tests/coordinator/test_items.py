@@ -88,6 +88,9 @@ async def test_nothing_is_healthy_after_a_restart_until_its_lenders_have_reporte
         await a.send_heartbeat()
         assert (await condition_of_x(client), await verdicts(client)) == ("unknown", {"a": "unknown"})
         assert 'weft_node_up{node_id="b"}' not in await scrape(client)
+        overview = await client.ok("GET", "/overview")
+        assert {node["id"]: node["status"] for node in overview["nodes"]} == {"a": "online", "b": "unknown"}
+        assert overview["cluster"]["nodes_online"] == 1
         await b.send_heartbeat()
         assert (await condition_of_x(client), await verdicts(client)) == ("healthy", {})
 

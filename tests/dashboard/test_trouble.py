@@ -43,7 +43,7 @@ def shows(terminal: Terminal, pattern: str) -> None:
 def check_page(page: BrowserPage) -> None:
     page.wait_for(f"/^{HEADLINE}$/.test(document.getElementById('state').textContent)")
     assert CAUSE in page.evaluate("document.getElementById('failed').innerText")
-    assert "1 not online" in page.evaluate("document.getElementById('nodes').innerText")
+    assert "2 online" in page.evaluate("document.getElementById('nodes').innerText")
     top = "document.querySelector('{}').getBoundingClientRect().top"
     assert page.evaluate(f"{top.format('#item-rows')} < {top.format('#graphs')}")
     assert page.evaluate("getComputedStyle(document.getElementById('shown')).opacity") == "1"

@@ -60,12 +60,13 @@ class CoordinatorOverview(msgspec.Struct, frozen=True, kw_only=True):
 class NodeOverview(msgspec.Struct, frozen=True, kw_only=True):
     """A machine: what it lends, and how much of that regions hold.
 
+    Its status is `unknown` until it has reported to a new writer.
     `trouble` says why other machines cannot reach it, and what to do. The fields after it are those of a member of
     the cluster. They are 0 while the machine lends all that it may, and has never given memory back.
     """
 
     id: str
-    status: Literal["joining", "online", "suspect", "draining", "offline"]
+    status: Literal["joining", "online", "unknown", "suspect", "draining", "offline"]
     address: str
     lent_bytes: int
     held_bytes: int

@@ -49,6 +49,7 @@ class Status(Struct, frozen=True, kw_only=True):
     caches: list[CacheSummary] = []
     troubles: list[str] = []
     suspect: list[str] = []
+    unknown: list[str] = []
     failed_jobs: list[FailedJob] = []
     engines: list[EngineOverview] = []
     users: list[UserOverview] = []
@@ -110,6 +111,7 @@ def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview
         caches=caches,
         troubles=[failure] if failure else [*(overview.cluster.troubles if overview.cluster else ()), *lagging],
         suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
+        unknown=[node.id for node in overview.nodes or () if node.status == "unknown"],
         failed_jobs=overview.failed_jobs or [],
         engines=overview.engines or [],
         users=overview.users or [],
@@ -168,11 +170,12 @@ def _coordinator_table(coordinators: Sequence[CoordinatorOverview]) -> Table:
 
 def _node_table(shown: Status) -> Table:
     table = new_table("node", "status", "endpoint", ">lends", ">free", ">last beat")
+    doubts = dict.fromkeys(shown.suspect, "suspect") | dict.fromkeys(shown.unknown, "unknown")
     for member in shown.cluster.members:
         endpoint = shown.endpoints.get(str(member.node_id))
         table.add_row(
             str(member.node_id),
-            "suspect" if str(member.node_id) in shown.suspect else node_state(member.status),
+            doubts.get(str(member.node_id)) or node_state(member.status),
             _address(endpoint),
             format_size(member.lend_bytes),
             format_size(member.free_bytes),

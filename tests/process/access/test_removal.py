@@ -41,7 +41,7 @@ def test_removed_machine_stays_out_until_it_joins_with_the_current_secret(tmp_pa
             assert "encryption: on" in machine.run("weft", "status")
 
         bob.run("python", "-c", "import weft; weft.connect().array('x', 100_000, replicas=1)")
-        wait_until(lambda: re.search(r"root\W+2\.0 MiB\W+1\W+bob", ada.run("weft", "status")))
+        wait_until(lambda: re.search(r"root\W+2\.0 MiB\W+-\W+-\W+1\W+bob", ada.run("weft", "status")))
         ada.run("weft", "region", "delete", "x")
         assert re.search(r"RegionPlanned.*by=root@bob(.|\n)*DeletionBegun.*by=root@ada", ada.run("weft", "events"))
 

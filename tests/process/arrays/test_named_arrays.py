@@ -58,7 +58,7 @@ def test_array_is_opened_by_name_with_its_dtype_and_shape(pool: Pool) -> None:
 
 def test_losses_name_a_shared_value_as_it_was_shared(pool: Pool) -> None:
     pool.cluster.share("settings", {"epochs": 10})
-    losses = pool.command("region", "list").stdout.partition("these regions lose")[2]
+    losses = pool.command("region", "list").stdout.partition("the cluster loses")[2]
     assert " of settings" in losses
     assert "shared/" not in losses
 

@@ -264,16 +264,19 @@ class OverviewHandlers:
         state, silent = self._writer.state, self._beats.silent()
         lost, troubles = self._beats.verdict().lost, self._reachability.troubles
         lending = describe_lending(state, self._beats.heard)
-        key = (state.marks.position, silent, frozenset(lost), troubles, lending)
+        unheard = self._beats.unheard
+        key = (state.marks.position, silent, frozenset(lost), unheard, troubles, lending)
         if self._nodes.key != key:
             present = self._present_nodes()
-            rows = describe_nodes(state, silent, lost, troubles, lending)
+            rows = describe_nodes(state, silent, lost, unheard, troubles, lending)
             self._nodes = _Nodes(
                 key=key,
                 # JSON already, because encoding a thousand rows takes longer than all else here.
                 rows=msgspec.Raw(self._encode(rows)),
                 troubles=machine_troubles(rows),
-                online=sum(node.active and node.node_id not in lost for node in present),
+                online=sum(
+                    node.active and node.node_id not in lost and node.node_id not in unheard for node in present
+                ),
                 lent_bytes=sum(node.lend_bytes for node in present),
                 held_bytes=sum(node.reserved_bytes for node in present),
             )

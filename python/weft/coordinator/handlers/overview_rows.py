@@ -57,13 +57,19 @@ def describe_nodes(
     state: State,
     silent: Collection[NodeId],
     lost: Collection[NodeId],
+    unheard: Collection[NodeId],
     troubles: Mapping[NodeId, str],
     lending: Mapping[NodeId, Lending],
 ) -> list[NodeOverview]:
     """The nodes in order of name, those in trouble first."""
     rows = [
         _with_lending(
-            _describe_node(node, state.endpoints.get(node.node_id), silent, lost, troubles.get(node.node_id, "")),
+            _describe_node(
+                node,
+                state.endpoints.get(node.node_id),
+                _status(node, silent, lost, unheard),
+                troubles.get(node.node_id, ""),
+            ),
             lending.get(node.node_id),
         )
         for node in state.nodes.values()
@@ -72,15 +78,17 @@ def describe_nodes(
     return rows[:OVERVIEW_ROWS_MAX]
 
 
-def _describe_node(
-    node: Node, endpoint: Endpoint | None, silent: Collection[NodeId], lost: Collection[NodeId], trouble: str
-) -> NodeOverview:
+def _status(node: Node, silent: Collection[NodeId], lost: Collection[NodeId], unheard: Collection[NodeId]) -> str:
     if node.node_id in lost:
-        status = "offline"
-    elif node.node_id in silent and node.status is NodeStatus.ONLINE:
-        status = "suspect"
-    else:
-        status = node.status.value
+        return "offline"
+    if node.status is not NodeStatus.ONLINE:
+        return node.status.value
+    if node.node_id in silent:
+        return "suspect"
+    return "unknown" if node.node_id in unheard else "online"
+
+
+def _describe_node(node: Node, endpoint: Endpoint | None, status: str, trouble: str) -> NodeOverview:
     return NodeOverview(
         id=node.node_id,
         status=status,  # type: ignore[arg-type]  # A node's stored status is one of these words.

@@ -14,7 +14,7 @@ const showCluster = (cluster) => {
   say("name", cluster.name ?? "Weft");
   say("about", `Weft ${cluster.version}, log position ${count(cluster.position)}`);
   const away = cluster.nodes - cluster.nodes_online;
-  const presence = away ? `${away} not online` : "all online";
+  const presence = away ? `${cluster.nodes_online} online` : "all online";
   showTile("nodes", String(cluster.nodes), cluster.nodes ? presence : "none yet");
   showTile("memory", size(cluster.held_bytes), `of ${size(cluster.lent_bytes)} lent${away ? " by those online" : ""}`);
   showObjects(cluster, cluster.objects_condition ?? "unknown");
