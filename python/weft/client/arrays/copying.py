@@ -29,7 +29,7 @@ Advance = Callable[[int], object]
 
 def read_selection(link: Link, selection: Selection, into: NDArray[np.uint8]) -> None:
     """Fill `into` with the selected bytes."""
-    if not selection.axes and len(into) <= _PART_BYTES_MIN:
+    if not selection.axes and len(into) < min(_PART_BYTES_MIN, _SHOWN_BYTES_MIN):
         link.read(selection.ranges, 0, into.data)
         return
     with progress(f"reading {link.key.name}", len(into)) as advance:
