@@ -98,5 +98,6 @@ def test_pages_lead_to_the_writer(
             page.click("#notice-links a")
         page.wait_for_text("#item-rows", "healthy")
         writer = page.evaluate("location.origin")
-        assert wait_for_agreement(page, ",".join(others))["coordinators"][writer] == "writer"
+        roles = wait_for_agreement(page, ",".join(others))["coordinators"]
+        assert (roles[writer], roles.get(first) in (None, "unknown", "offline")) == ("writer", True)
         picture(page, "failed-over")

@@ -48,10 +48,11 @@ class CoordinatorOverview(msgspec.Struct, frozen=True, kw_only=True):
     """A coordinator, with the fingerprint of its machine's key and that machine's nodes, as far as they are known.
 
     A writer is `isolated` while it cannot reach the journal. `is_removed` says that an operator removed its machine.
+    Another is `unknown` for the first seconds of a term, until it reports.
     """
 
     address: str
-    role: Literal["writer", "isolated", "follower", "offline"]
+    role: Literal["writer", "isolated", "follower", "unknown", "offline"]
     key: str | None
     nodes: list[str]
     is_removed: bool

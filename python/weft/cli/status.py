@@ -19,7 +19,7 @@ from weft.cli.cache import cache_table
 from weft.cli.chain_status import describe_margin, member_table, member_troubles
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.coordinators import probed_overview, write_trouble
-from weft.cli.item_tables import item_table, risk_table
+from weft.cli.item_tables import item_table
 from weft.cli.output import console, format_age, new_table, print_json
 from weft.cli.protection import describe_protection
 from weft.cli.state_words import (
@@ -147,8 +147,8 @@ def _print(shown: Status, url: str, *, peers: bool) -> None:
         out.print(failed_job_words(job), style="red", soft_wrap=True)
     if shown.items:
         out.print(item_table(shown.items, is_brief=True))
-    if shown.risks:
-        out.print(risk_table(shown.risks))
+    for summary in dict.fromkeys(risk.summary for risk in shown.risks):
+        out.print(summary, soft_wrap=True)
     if shown.users:
         out.print(_user_table(shown.users))
     if shown.caches:

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal
 
 from msgspec.structs import replace
 
@@ -69,14 +69,17 @@ class Machines:
         others = self._coordinator_holders() if known.writer_address else []
         keys = {one.name: one.key for one in others} | {known.address: self._own_key}
         names, removed = names_of(state, set(filter(None, keys.values()))), removed_keys(state)
-        since_ms = self._clock.monotonic_ms() - NODE_SILENT_MS
+        # What this coordinator knew as a follower was hearsay.
+        silent_since_ms, began_ms = self._clock.monotonic_ms() - NODE_SILENT_MS, self._beats.term_began_ms
+        since_ms = max(silent_since_ms, began_ms - 1)
+        unheard: Literal["unknown", "offline"] = "unknown" if began_ms > silent_since_ms else "offline"
         heard = known.heard_since(since_ms) | {
             one for one, (_, at_ms) in self._of_coordinators.items() if at_ms > since_ms
         }
         return [
             CoordinatorOverview(
                 address=address,
-                role=known.role.value if address == known.address else "follower" if address in heard else "offline",
+                role=known.role.value if address == known.address else "follower" if address in heard else unheard,
                 key=key and fingerprint(key),
                 nodes=sorted(name for name in names.get(key or "", ()) if name in state.nodes),
                 is_removed=key in removed,

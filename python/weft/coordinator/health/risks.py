@@ -67,7 +67,9 @@ def _risk(node_id: NodeId, stake: _Stake, names: Mapping[ObjectHash, str]) -> Ma
     if losses:
         summary = f"If {node_id} fails, the cluster loses {', and '.join(losses)}."
     elif stake.doubted:
-        summary = f"Unknown: this coordinator has not heard from {name_some(stake.doubted)}."
+        summary = (
+            f"What a failure would lose is unknown: this coordinator has not heard from {name_some(stake.doubted)}."
+        )
     else:
         summary = f"Nothing is lost if {node_id} fails."
     return MachineRisk(

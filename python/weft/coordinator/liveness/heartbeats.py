@@ -86,6 +86,7 @@ class Heartbeats:
     ) -> None:
         self.timeouts = timeouts
         self.count = 0
+        self.term_began_ms = 0
         self.numbers: dict[NodeId, int] = {}
         """The `count` of all heartbeats at the last one of each node."""
         self._writer = writer
@@ -123,7 +124,7 @@ class Heartbeats:
 
         Otherwise the new writer would never notice a node that died together with the old writer.
         """
-        now_ms = self._clock.monotonic_ms()
+        now_ms = self.term_began_ms = self._clock.monotonic_ms()
         for node in self._writer.state.nodes.values():
             if node.is_watched:
                 self._heard_at_ms[node.node_id] = now_ms
