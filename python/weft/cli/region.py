@@ -40,13 +40,14 @@ def list_regions(cluster: Cluster, as_json: bool) -> None:
     items = cluster.ask(cluster.coordinator.items())
     if as_json:
         print_json(structs.asdict(listed) | {"items": items})
-    elif items:
+        return
+    if items:
         attached = {info.alias or info.name: _attachments(info) for info in listed.regions}
         console().print(item_table(items, attached=attached))
-        if risks := cluster.ask(cluster.coordinator.risks()).machines:
-            console().print(risk_table(risks))
     else:
         click.echo(f"no regions; {format_size(listed.free_bytes)} of {format_size(listed.lent_bytes)} lent are free")
+    if risks := cluster.ask(cluster.coordinator.risks()).machines:
+        console().print(risk_table(risks))
 
 
 @region.command("create")

@@ -35,7 +35,7 @@ from weft.dataplane.transport_selection import format_transport
 from weft.model.errors import ChainNotFound, ClusterNotFound, Failed, Unavailable
 from weft.model.sizes import format_size
 from weft.model.url_redaction import redact
-from weft.model.wording import format_count
+from weft.model.wording import format_count, name_some
 
 
 class Status(Struct, frozen=True, kw_only=True):
@@ -147,8 +147,10 @@ def _print(shown: Status, url: str, *, peers: bool) -> None:
         out.print(failed_job_words(job), style="red", soft_wrap=True)
     if shown.items:
         out.print(item_table(shown.items, is_brief=True))
-    for summary in dict.fromkeys(risk.summary for risk in shown.risks):
-        out.print(summary, soft_wrap=True)
+    if needed := [risk.node_id for risk in shown.risks if risk.verdict == "loses data"]:
+        out.print(f"no other machine has some data of {name_some(needed)}; see `weft region list`", soft_wrap=True)
+    if doubted := [risk.node_id for risk in shown.risks if risk.verdict == "unknown"]:
+        out.print(f"what a failure of {name_some(doubted)} would lose is not known yet", soft_wrap=True)
     if shown.users:
         out.print(_user_table(shown.users))
     if shown.caches:
