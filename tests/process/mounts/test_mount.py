@@ -133,6 +133,22 @@ def test_region_stays_if_its_new_content_exceeds_the_quota(nodes: ObjectCluster,
         nodes.command("quota", "remove", "--default")
 
 
+def test_region_of_another_user_stays_if_the_quota_is_used_up(
+    nodes: ObjectCluster, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("weft.api.client.own_actor._user_name", lambda _: "eve")
+        hers = nodes.cluster.region("hers", size=3).seal()
+    assert nodes.command("quota", "set", "--default", "1MiB").returncode == 0
+    try:
+        with pytest.raises(OSError, match="quota"):
+            (folder / "regions/hers").write_bytes(b"newer")
+        assert nodes.cluster.region("hers").size_bytes == 3
+    finally:
+        nodes.command("quota", "remove", "--default")
+    hers.delete()
+
+
 def test_array_is_a_npy_file(nodes: ObjectCluster, folder: Path) -> None:
     array = nodes.cluster.array("features", (3_000, 7), "f4")
     array[...] = expected = np.arange(21_000).reshape(-1, 7)

@@ -25,6 +25,7 @@ from weft.client.cluster import Cluster
 from weft.client.regions.array_link import RegionKey
 from weft.client.regions.attachment import Attachment
 from weft.client.regions.region import Region
+from weft.config import replicas_of_new_data
 from weft.dataplane import RegionFile
 from weft.frontends.mount.errors_and_attributes import (
     Changes,
@@ -37,6 +38,7 @@ from weft.frontends.mount.errors_and_attributes import (
     no_such_file,
 )
 from weft.frontends.mount.open_files import OpenFiles, SharedFile
+from weft.model.actor import user_of
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import BadArgument, CapacityExceeded, QuotaExceeded, RegionInUse, RegionNotFound
 from weft.model.sizes import format_size
@@ -216,10 +218,9 @@ class RegionsFolder:
         assert name is not None, "a file without a path is not stored"
         if not size_bytes:
             raise BadArgument(f"region {name!r} would be empty, and a region has at least one byte")
-        if name in self._made:
-            self._end_replaced(name, size_bytes)
+        replicas = self._end_replaced(name, size_bytes) if name in self._made else None
         with Path(f"/proc/self/fd/{file.descriptor}").open("rb") as source:
-            made = self._cluster.region(name, size=size_bytes)
+            made = self._cluster.region(name, size=size_bytes, replicas=replicas)
             try:
                 with made.attach("exclusive", local=_COPIED_LOCAL_BYTES) as memory:
                     for offset in range(0, size_bytes, _PART_BYTES):
@@ -232,10 +233,14 @@ class RegionsFolder:
         file.stored_identity = _entry(made.info).identity
         self._forget_list()
 
-    def _end_replaced(self, name: str, size_bytes: int) -> None:
-        """Delete the region that a file replaces, if the new one will have space."""
+    def _end_replaced(self, name: str, size_bytes: int) -> int | None:
+        """Delete the region that a file replaces, if the new one will have space with the replicas that this returns."""
+        replicas = None
         with suppress(RegionNotFound):
             before = self._cluster.region(name)
+            # With more replicas than the old one, it could fail to fit when that is gone.
+            is_default = before.info.has_default_replicas and replicas_of_new_data(os.environ, None) == "default"
+            replicas = None if is_default else before.info.replicas
             free_bytes = self._cluster.capacity().free_bytes // before.info.replicas + before.size_bytes
             if size_bytes > free_bytes:
                 raise CapacityExceeded(
@@ -247,12 +252,14 @@ class RegionsFolder:
             self._check_quota(before.info, size_bytes)
             before.delete()
         self._made.discard(name)
+        return replicas
 
     def _check_quota(self, before: RegionInfo, size_bytes: int) -> None:
         """Raise `QuotaExceeded` if a region of this size does not fit in place of another."""
         user = own_user()
         left_bytes = self._cluster.ask(self._cluster.coordinator.quotas()).left_bytes(user)
-        added_bytes = (stripes_for(size_bytes) - stripes_for(before.size_bytes)) * STRIPE_BYTES * before.replicas
+        freed_bytes = before.reserved_bytes if user_of(before.created_by) == user else 0
+        added_bytes = (stripes_for(size_bytes) * STRIPE_BYTES - freed_bytes) * before.replicas
         if left_bytes is not None and added_bytes > left_bytes:
             raise QuotaExceeded(
                 f"region {before.name!r} stays as it is: its new content exceeds the quota of {user} by "
