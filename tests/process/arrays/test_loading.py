@@ -486,3 +486,8 @@ def test_sparse_data_is_refused(pool: Pool) -> None:
     sparse = pytest.importorskip("scipy.sparse", reason="`make test-arrays` installs it")
     with pytest.raises(errors.BadArgument, match=r"sparse.*toarray"):
         pool.cluster.array("x", data=sparse.csr_array(np.eye(3)))
+
+
+def test_field_named_nnz_does_not_make_data_sparse(pool: Pool) -> None:
+    records = np.rec.fromrecords([(1, 2)], names="rows,nnz")
+    assert pool.cluster.array("x", data=records)[0]["nnz"] == 2

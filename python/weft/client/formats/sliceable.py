@@ -32,7 +32,7 @@ def sliceable_source(data: Any, target: np.dtype[Any] | None = None) -> BlockSou
 
     A value without those attributes, such as a list, is converted by NumPy first.
     """
-    if hasattr(data, "nnz"):
+    if hasattr(type(data), "nnz"):
         raise BadArgument("the data is a sparse array, and Weft's are dense; pass data.toarray() or data.todense()")
     if type(data).__module__ == "tensorstore":
         data = data.translate_to[0] if data.ndim else data  # A slice keeps the coordinates of the whole.
