@@ -9,12 +9,13 @@ from typing import Final
 import click
 
 from weft.api.client.own_actor import own_user
-from weft.api.items import Item
+from weft.api.items import Item, ItemDetail
 from weft.cli.connection import json_option, with_cluster
 from weft.cli.item_tables import item_table
 from weft.cli.output import console, print_json
 from weft.client.cluster import Cluster
 from weft.client.regions.deletion import fence_deleted
+from weft.model.attachment import Mode
 from weft.model.errors import RegionInUse, RegionNotFound
 from weft.model.wording import format_count, name_some
 from weft.runtime.command_failed import CommandFailed
@@ -60,10 +61,12 @@ def delete_regions(
         console().print(item_table(items))
     if foreign and not yes:
         _confirm(items, foreign, may_ask=not as_json and _has_terminal())
-        items = _still_listed(items, _select(cluster, names, user, unused_ms))
     # Attached ones first: if one is refused, the rest is untouched.
     for item in sorted(items, key=lambda item: not item.holders):
-        _delete(cluster, item, force=force)
+        if (found := _look_again(cluster, item, unused_ms)) is None:
+            click.echo(f"{item.name} was skipped: it has been used, replaced or deleted since it was listed", err=True)
+            continue
+        _delete(cluster, found, force=force)
         if as_json:
             print_json({"status": "deleting", "name": item.name}, on_one_line=True)
         else:
@@ -92,14 +95,22 @@ def _confirm(items: Sequence[Item], foreign: Sequence[Item], *, may_ask: bool) -
         raise CommandFailed("nothing was deleted")
 
 
-def _still_listed(confirmed: Sequence[Item], current: Sequence[Item]) -> list[Item]:
-    """While the question was open, items may have been used, or replaced by newer ones of the same name."""
-    before = {item.name: item for item in confirmed}
-    return [item for item in current if item.name in before and item.created_at == before[item.name].created_at]
+def _look_again(cluster: Cluster, listed: Item, unused_ms: int) -> ItemDetail | None:
+    """None if the item has gone, was replaced by another of its name, or is no longer unused."""
+    try:
+        found = cluster.ask(cluster.coordinator.item(listed.name))
+    except RegionNotFound:
+        return None
+    # A job's name is unique, and its time is that of the oldest region that it still has.
+    is_same = listed.kind == "job" or found.item.created_at == listed.created_at
+    return found if is_same and (found.item.idle_ms or 0) >= unused_ms else None
 
 
-def _delete(cluster: Cluster, item: Item, *, force: bool) -> None:
-    for name in item.regions:
+def _delete(cluster: Cluster, found: ItemDetail, *, force: bool) -> None:
+    # The coordinator refuses only mappings, because a program may delete a temporary array that it holds itself.
+    if not force and (holders := {one.holder for one in found.attachments if one.mode == Mode.SHARED.value}):
+        raise CommandFailed(f"{found.item.name} is in use by {name_some(holders)}; --force deletes it anyway")
+    for name in found.item.regions:
         # The regions of a job end by themselves.
         with suppress(RegionNotFound):
             info = cluster.ask(cluster.coordinator.region(name))

@@ -85,3 +85,22 @@ def test_item_that_was_replaced_during_the_question_stays(lab, monkeypatch):
     answer_with(monkeypatch, lambda: lab.cluster.share("hers", {"a": 2}) or True)
     lab.command("region", "delete", "hers", "mine")
     assert (names(lab), lab.cluster.shared("hers")) == (["also-mine", "hers"], {"a": 2})
+
+
+def test_item_that_is_replaced_before_its_turn_stays(lab, monkeypatch):
+    def replace_mine(*_):
+        lab.cluster.delete("mine")
+        lab.cluster.array("mine", 3)
+
+    monkeypatch.setattr(region_delete, "fence_deleted", replace_mine)
+    result = lab.command("region", "delete", "--user", own_user())
+    assert names(lab) == ["hers", "mine"]
+    assert "mine was skipped" in result.stderr
+
+
+def test_temporary_array_of_a_running_program_needs_force(lab):
+    held = lab.cluster.array("work", data=[7], temporary=True)
+    assert "--force" in lab.command("region", "delete", "--user", own_user()).output
+    assert (names(lab), held[0]) == (["also-mine", "hers", "mine", "work"], 7)
+    assert lab.command("region", "delete", "work", "--force").exit_code == 0
+    assert "work" not in names(lab)
