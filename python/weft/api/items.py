@@ -10,7 +10,9 @@ from weft.api.regions import AttachmentInfo
 from weft.api.route import NODE_ERRORS, REGION_ERRORS, Route
 from weft.model.health import Condition
 
-ITEMS_PAGE_MAX: Final = 1_000
+ITEMS_PAGE: Final = 1_000
+ITEMS_PAGE_MAX: Final = 65_536
+"""All that a cluster can have. Each page costs the coordinator a look at every region."""
 LISTED_MAX: Final = 100
 """The parts of an item, and the items and objects at risk on a machine, that are listed."""
 
@@ -59,7 +61,7 @@ class ItemQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     order: ItemOrder = "health"
     reverse: bool = False
     offset: Count = 0
-    limit: Annotated[int, Meta(ge=1, le=ITEMS_PAGE_MAX)] = ITEMS_PAGE_MAX
+    limit: Annotated[int, Meta(ge=1, le=ITEMS_PAGE_MAX)] = ITEMS_PAGE
 
 
 class ItemPage(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,7 +6,6 @@ answers, that time is added.
 """
 
 from collections.abc import Callable, Sequence
-from itertools import count
 from types import NoneType
 from typing import TYPE_CHECKING, Any
 
@@ -88,7 +87,6 @@ _RELEASE_MS = 250
 _DELETION_PAUSE_S = 0.05
 # How many log positions a resize tries. A fresh one is too old only if thousands of changes overtake the request.
 _POSITIONS_MAX = 8
-_ITEMS_OVERLAP = 100
 
 
 class CoordinatorApi:
@@ -462,15 +460,9 @@ class CoordinatorApi:
         return self._ask("show_overview", OverviewPart, None)
 
     def items(self, *, user: str = "", unused_ms: int = 0) -> Flow[list[Item]]:
-        """The matching items, by name. Pages overlap, so that one which is deleted meanwhile hides no other."""
-        found: dict[str, Item] = {}
-        for offset in count(0, ITEMS_PAGE_MAX - _ITEMS_OVERLAP):
-            query = _given(user=user, unused_ms=unused_ms, offset=offset, order="name")
-            page = yield from self._ask("list_items", ItemPage, None, query=query)
-            found.update((item.name, item) for item in page.items)
-            if offset + ITEMS_PAGE_MAX >= page.matching:
-                break
-        return list(found.values())
+        """All matching items, by name."""
+        query = _given(user=user, unused_ms=unused_ms, order="name", limit=ITEMS_PAGE_MAX)
+        return (yield from self._ask("list_items", ItemPage, None, query=query)).items
 
     def item(self, name: str) -> Flow[ItemDetail]:
         """An item. Raises RegionNotFound."""
