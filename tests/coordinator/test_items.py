@@ -1,8 +1,10 @@
 """Items, their last use, and the one judgement of health."""
 
+from urllib.parse import urlencode
+
 import pytest
 
-from tests.api_client import FakeLender, running_coordinator
+from tests.api_client import FakeLender, node_body, running_coordinator, tcp_endpoint
 from tests.coordinator.test_follower_health import SharedJournal, start_coordinator
 from tests.coordinator.test_trouble_metrics import scrape
 from weft.coordinator.handlers.overview import OVERVIEW_MS
@@ -28,6 +30,12 @@ async def pool_of(client, *names):
     lenders = [FakeLender(client, name) for name in names]
     await client.create_cluster(*lenders)
     return lenders
+
+
+async def store(client, object_hash, *holders):
+    await client.ok("POST", "/object/register", {"hash": object_hash, "size": 1})
+    for node_id in holders:
+        await client.ok("POST", "/replica/mark_healed", {"hash": object_hash, "node_id": node_id})
 
 
 async def items(client, query=""):
@@ -155,14 +163,14 @@ async def test_last_use_needs_no_event_and_outlasts_a_restart(tmp_path):
         a, b = await pool_of(client, "a", "b")
         for name in ("old", "used"):
             await create(client, (a, b), name, size_bytes=ARRAY_BYTES, array=ARRAY, replicas=2)
-        client.clock.wall_offset_ms = 6 * DAY_MS
+        client.clock.suspend(6 * DAY_MS)
         position = client.coordinator.writer.state.marks.position
         await client.ok("POST", "/regions/used/grants", {"holder": "h"})
         await a.send_heartbeat()
         assert client.coordinator.writer.state.marks.position == position
     async with running_coordinator(SqliteJournal(tmp_path)) as client:
         reconnect(client, a, b)
-        client.clock.wall_offset_ms = 8 * DAY_MS
+        client.clock.suspend(8 * DAY_MS)
         await b.send_heartbeat()
         assert [item["idle_ms"] for item in (await items(client)).values()] == [None, None], "a may know more"
         assert not await items(client, f"unused_ms={DAY_MS}")
@@ -177,8 +185,58 @@ async def test_region_is_in_use_until_it_is_detached(client):
     await create(client, lenders, "x")
     opening = client.ok("POST", "/regions/x/attachments", {"mode": "exclusive", "holder": "h"})
     attachment_id = (await client.advance_until_done(opening, *lenders))["attachment_id"]
-    client.clock.wall_offset_ms = DAY_MS
+    client.clock.suspend(DAY_MS)
     assert (await items(client))["x"]["idle_ms"] == 0
     await client.advance_until_done(client.ok("DELETE", f"/regions/x/attachments/{attachment_id}"), *lenders)
-    client.clock.wall_offset_ms = 3 * DAY_MS
+    client.clock.suspend(2 * DAY_MS)
     assert (await items(client))["x"]["idle_ms"] // DAY_MS == 2
+
+
+async def test_nodes_of_one_machine_fail_together(client):
+    lenders = [FakeLender(client, name) for name in ("a", "b", "c")]
+    await client.create_cluster()
+    for lender in lenders[:2]:
+        await client.ok("POST", "/nodes", node_body(lender.node_id, hostname="both", lend_bytes=64 * STRIPE_BYTES))
+        await client.ok("POST", f"/nodes/{lender.node_id}/endpoint", tcp_endpoint())
+        await lender.send_heartbeat()
+    await create(client, lenders[:2], "x", replicas=2)
+    await lenders[2].join()
+    for object_hash, holders in ((OBJECT, "ab"), ("cd" * 32, "ac")):
+        await store(client, object_hash, *holders)
+    assert await verdicts(client) == {"a": "loses data", "b": "loses data"}
+    summary = (await client.ok("GET", "/nodes/b/risk"))["summary"]
+    assert summary == "If the machine of a, b fails, the cluster loses a part or all of x, and 1 object."
+
+
+async def test_object_is_unreachable_while_all_its_copies_are(client):
+    _, _, c = await pool_of(client, "a", "b", "c")
+    await store(client, OBJECT, "a", "b")
+    client.clock.advance(11_000)
+    await c.send_heartbeat()
+    assert (await client.ok("GET", "/overview"))["cluster"]["objects_condition"] == "unreachable"
+
+
+async def test_reading_attributes_is_a_use(client):
+    await create(client, await pool_of(client, "a"), "x", size_bytes=ARRAY_BYTES, array=ARRAY)
+    info = await client.ok("GET", "/regions/x")
+    client.clock.advance(5_000)
+    query = urlencode({name: info[name] for name in ("region_id", "created_at")})
+    await client.ok("GET", f"/regions/x/attributes?{query}")
+    assert (await items(client))["x"]["idle_ms"] == 0
+
+
+async def test_clock_that_is_set_forward_makes_nothing_unused(tmp_path):
+    async with running_coordinator(SqliteJournal(tmp_path)) as client:
+        (a,) = await pool_of(client, "a")
+        await create(client, (a,), "x")
+        client.clock.advance(5_000)
+        client.clock.wall_offset_ms = 400 * DAY_MS
+        assert (await items(client))["x"]["idle_ms"] == 5_000
+        await a.send_heartbeat()
+    # The next writer begins with the wrong time again.
+    async with running_coordinator(SqliteJournal(tmp_path)) as client:
+        reconnect(client, a)
+        assert a.extents[0]["used_at_ms"] == client.clock.now_ms() + 400 * DAY_MS
+        await a.send_heartbeat()
+        client.clock.wall_offset_ms = 401 * DAY_MS
+        assert not await items(client, f"unused_ms={DAY_MS}")

@@ -622,7 +622,7 @@ class Coordinator:
         return (
             ArrayHandlers(writer, beats, self._lapsed, changes, self._clock, self.keys, self._last_use),
             ArrayRowHandlers(writer, beats, self._lapsed, reachability, changes),
-            AttributeHandlers(writer),
+            AttributeHandlers(writer, self._last_use),
             AttachmentHandlers(
                 writer, beats, self._leases, self._lapsed, faults, changes, self.keys, self._limits.attach_ms_max
             ),

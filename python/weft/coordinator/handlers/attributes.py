@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from weft.api.attributes import AttributesBody, AttributesInfo, AttributesQuery, AttributesStored
 from weft.api.regions import region_info
 from weft.api.server import Call
+from weft.coordinator.liveness.last_use import LastUse
 from weft.coordinator.writer.writer import Writer
 from weft.ledger.core.array_attributes import array_with_id
 from weft.model.commands import ChangeAttributes
@@ -18,10 +19,12 @@ class AttributeHandlers:
     """Only the writer answers, so a read sees every change that has returned."""
 
     _writer: Writer
+    _last_use: LastUse
 
     async def show_attributes(self, call: Call) -> AttributesInfo:
         """GET /regions/{name}/attributes."""
         region = self._array(parse_region_name(call.path["name"]), call.query)
+        self._last_use.note(region)
         return AttributesInfo(values=dict(region.attributes))
 
     async def change_attributes(self, call: Call) -> AttributesStored:

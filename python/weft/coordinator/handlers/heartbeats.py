@@ -97,6 +97,7 @@ class HeartbeatHandlers:
             report, report_serial = whole
             if seen.since is None:
                 self._last_use.take_report(seen.extents)
+        self._last_use.follow_clock()
         try:
             await self._beats.receive(node_id, report, seen.counters, seen.lend_bytes, seen.draining)
         except WeftError as error:

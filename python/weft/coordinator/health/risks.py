@@ -10,6 +10,7 @@ from weft.api.items import LISTED_MAX, ItemAtRisk, MachineRisk
 from weft.coordinator.health.regions import Sight, needed_extents
 from weft.ledger.core.object_repair_index import Replication
 from weft.ledger.core.region import USABLE_STATES
+from weft.ledger.core.replica_count import machine_of
 from weft.ledger.core.state import State
 from weft.model.ids import NodeId
 from weft.model.item_names import item_name
@@ -22,26 +23,36 @@ _NAMES_SEARCHED_MAX: Final = 100_000
 
 @dataclass
 class _Stake:
-    """The bytes of each item and the objects that only one node has, and the unheard nodes that it relies on."""
+    """The bytes of each item and the objects that only a node's machine has, and the unheard nodes it relies on."""
 
     items: Counter[str] = field(default_factory=Counter)
     objects: Collection[ObjectHash] = ()
     doubted: set[NodeId] = field(default_factory=set)
+    together: Collection[NodeId] = ()
+    """The nodes of its machine that have something at stake."""
 
 
 def assess(state: State, objects: Replication, sight: Sight) -> dict[NodeId, MachineRisk]:
     """The risks of the nodes whose failure may lose data."""
-    stakes = defaultdict[NodeId, _Stake](_Stake)
+    stakes, machines = defaultdict[NodeId, _Stake](_Stake), _machines(state)
+    failing = {node_id: nodes for nodes in machines for node_id in nodes}
     for region in state.regions.values():
         for extent in needed_extents(region) if region.state in USABLE_STATES else ():
             holders = set() if extent.index in region.lost_extents else {one.node_id for one in extent.replicas}
             for node_id in holders:
-                if not (others := holders - sight.down - {node_id}):
+                if not (others := holders - sight.down - failing.get(node_id, {node_id})):
                     stakes[node_id].items[item_name(region)] += extent.size_bytes
                 elif others <= sight.unheard:
                     stakes[node_id].doubted |= others
     for node_id, hashes in objects.alone(sight.down).items():
         stakes[node_id].objects = hashes
+    for nodes in machines:
+        alone = objects.alone(sight.down | nodes) if sum(bool(objects.held_by(one)) for one in nodes) > 1 else {}
+        for node_id in nodes & alone.keys():
+            stakes[node_id].objects = alone[node_id]
+        together = nodes & stakes.keys()
+        for node_id in together:
+            stakes[node_id].together = together
     if unheard_stores := {node_id for node_id in sight.unheard if objects.held_by(node_id)}:
         for node_id in filter(objects.held_by, state.nodes.keys()):
             stakes[node_id].doubted.update(islice((one for one in unheard_stores if one != node_id), LISTED_MAX))
@@ -55,6 +66,14 @@ def without_risk(node_id: NodeId) -> MachineRisk:
     return _risk(node_id, _Stake(), {})
 
 
+def _machines(state: State) -> list[set[NodeId]]:
+    """The nodes of each machine that has several."""
+    machines = defaultdict[tuple[str, str], set[NodeId]](set)
+    for node in state.nodes.values():
+        machines[machine_of(state, node)].add(node.node_id)
+    return [nodes for nodes in machines.values() if len(nodes) > 1]
+
+
 def _names(state: State, hashes: Collection[ObjectHash]) -> dict[ObjectHash, str]:
     searched = islice(state.names.values(), _NAMES_SEARCHED_MAX if hashes else 0)
     return {one.object_hash: one.name for one in searched if one.object_hash in hashes}
@@ -65,7 +84,8 @@ def _risk(node_id: NodeId, stake: _Stake, names: Mapping[ObjectHash, str]) -> Ma
     losses = [f"a part or all of {name_some(stake.items)}"] if stake.items else []
     losses += [format_count(len(stake.objects), "object")] if stake.objects else []
     if losses:
-        summary = f"If {node_id} fails, the cluster loses {', and '.join(losses)}."
+        failing = f"the machine of {name_some(stake.together)}" if len(stake.together) > 1 else node_id
+        summary = f"If {failing} fails, the cluster loses {', and '.join(losses)}."
     elif stake.doubted:
         summary = f"Unknown: this coordinator has not heard from {name_some(stake.doubted)}."
     else:

@@ -23,6 +23,8 @@ from weft.runtime.interfaces import Clock
 _UNTOLD_MS_MAX: Final = 300_000
 """Lenders are told of a use only if their time is older than this."""
 UNNOTICED_MS: Final = LEASE_MS + _UNTOLD_MS_MAX
+_STEP_MS_MIN: Final = 10_000
+"""A wall clock that gains this much on the monotonic one was set."""
 
 _USES: Final = (
     events.ArrayCut,
@@ -46,6 +48,7 @@ class LastUse:
         """What this writer has seen itself."""
         self._told_at_ms: dict[RegionId, int] = {}
         self._attached: dict[AttachmentId, RegionId] = {}
+        self._offset_ms = clock.now_ms() - clock.monotonic_ms()
 
     def begin_term(self) -> None:
         """Forget what another writer may have outdated."""
@@ -53,9 +56,22 @@ class LastUse:
         regions = self._writer.state.regions.values()
         self._attached = {key: region.region_id for region in regions for key in region.attachment_ids}
 
+    def follow_clock(self) -> int:
+        """Return the time. If the clock was set forward, move all uses along, or everything would look unused."""
+        now_ms = self._clock.now_ms()
+        if abs(step_ms := now_ms - self._clock.monotonic_ms() - self._offset_ms) >= _STEP_MS_MIN:
+            self._offset_ms += step_ms
+            if step_ms > 0:
+                self._seen_at_ms = {key: at_ms + step_ms for key, at_ms in self._seen_at_ms.items()}
+                self._told_at_ms = {key: at_ms + step_ms for key, at_ms in self._told_at_ms.items()}
+                for region in self._writer.state.regions.values():
+                    self.tell(region)
+        return now_ms
+
     def note(self, region: Region) -> None:
         """Note a use at this moment."""
-        now_ms = self._seen_at_ms[region.region_id] = self._clock.now_ms()
+        now_ms = self.follow_clock()
+        self._seen_at_ms[region.region_id] = now_ms
         if now_ms - self._told_at_ms.get(region.region_id, 0) > _UNTOLD_MS_MAX:
             self._told_at_ms[region.region_id] = now_ms
             self.tell(region)
@@ -77,7 +93,7 @@ class LastUse:
 
     def take_report(self, extents: Iterable[ExtentReport]) -> None:
         """Take in a node's complete report. Its reply has all times."""
-        now_ms, regions, told_at_ms = self._clock.now_ms(), self._writer.state.regions, self._told_at_ms
+        now_ms, regions, told_at_ms = self.follow_clock(), self._writer.state.regions, self._told_at_ms
         for extent in extents:
             if (region_id := RegionId(extent.region_id)) in regions and (
                 extent.used_at_ms or region_id not in told_at_ms
@@ -94,10 +110,11 @@ class LastUse:
             return 0
         if not self._writer.is_leader:
             return None
+        now_ms = self.follow_clock()
         at_ms = self._seen_at_ms.get(region.region_id)
         if at_ms is None and not (unheard and any(one.node_id in unheard for one in region.layout.lenders())):
             at_ms = self._told_at_ms.get(region.region_id)
-        return None if at_ms is None else max(0, self._clock.now_ms() - at_ms)
+        return None if at_ms is None else max(0, now_ms - at_ms)
 
     def _note_if_there(self, region: Region | None) -> None:
         if region is not None:
