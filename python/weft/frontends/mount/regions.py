@@ -25,7 +25,6 @@ from weft.client.cluster import Cluster
 from weft.client.regions.array_link import RegionKey
 from weft.client.regions.attachment import Attachment
 from weft.client.regions.region import Region
-from weft.config import replicas_of_new_data
 from weft.dataplane import RegionFile
 from weft.frontends.mount.errors_and_attributes import (
     Changes,
@@ -234,13 +233,12 @@ class RegionsFolder:
         self._forget_list()
 
     def _end_replaced(self, name: str, size_bytes: int) -> int | None:
-        """Delete the region that a file replaces, if the new one will have space with the replicas that this returns."""
+        """Delete the region that a file replaces, if the new one will have space. Returns its replicas."""
         replicas = None
         with suppress(RegionNotFound):
             before = self._cluster.region(name)
             # With more replicas than the old one, it could fail to fit when that is gone.
-            is_default = before.info.has_default_replicas and replicas_of_new_data(os.environ, None) == "default"
-            replicas = None if is_default else before.info.replicas
+            replicas = None if before.info.has_default_replicas else before.info.replicas
             free_bytes = self._cluster.capacity().free_bytes // before.info.replicas + before.size_bytes
             if size_bytes > free_bytes:
                 raise CapacityExceeded(
