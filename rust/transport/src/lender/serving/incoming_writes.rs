@@ -67,11 +67,12 @@ impl Target {
     ///
     /// The writer of an array relies on `StaleGeneration` to mean that nothing of the request was stored.
     fn enter<'a>(&self, extent: &'a Extent) -> Result<Pass<'a>, Refusal> {
-        let pass = extent.gate.enter(self.generation).map_err(|stale| {
+        let refusal = |stale| {
             let is_interrupted = self.has_stored.get() && self.backlogs.is_some();
             if is_interrupted { Refusal::new(Code::Busy, "the array changed during this write") } else { stale }
-        })?;
-        extent.check_writer(self.writer.0, self.writer.1)?;
+        };
+        let pass = extent.gate.enter(self.generation).map_err(refusal)?;
+        extent.check_writer(self.writer.0, self.writer.1).map_err(refusal)?;
         Ok(pass)
     }
 
