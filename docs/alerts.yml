@@ -49,6 +49,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Coordinator {{ $labels.instance }} cannot be scraped. Check its process and the token.
+      - alert: WeftMemberFaulty
+        expr: max by (job, member, reason) (weft_member_faulty) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Member {{ $labels.member }} of the chain does not work ({{ $labels.reason }}). `weft doctor` has the remedy.
+      - alert: WeftBlockRejected
+        expr: sum by (job) (increase(weft_proposals_rejected_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Members of the chain have rejected a block. `weft status` names a member that lies or has a wrong clock.
       - alert: WeftNoWriter
         expr: count by (job) (up{job=~"weft.*"}) unless max by (job) (weft_writer) == 1
         for: 1m

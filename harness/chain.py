@@ -12,6 +12,7 @@ from typing import Any, Self
 
 import httpx
 
+from harness.clocks import shift_clock
 from harness.machines import Machine
 from harness.ports import free_port
 from harness.processes import ROOT, Service, environment, run_module
@@ -78,6 +79,12 @@ class Member(Service):
         children = Path(f"/proc/{self.child.pid}/task/{self.child.pid}/children").read_text().split()
         return int(children[0]) if children else None
 
+    def shift_clock(self, seconds: int) -> None:
+        """Make the clock of its coordinator and its CometBFT so much ahead, until they restart."""
+        for pid in (self.child.pid, wait_until(self.cometbft_pid)):
+            assert pid is not None
+            shift_clock(pid, seconds)
+
     def wipe(self) -> None:
         """Erase its disk, except for its key."""
         assert not self.is_alive
@@ -136,6 +143,22 @@ class RealChain:
             return roles == ["follower"] * (len(self.members) - 1) + ["writer"]
 
         wait_until(is_whole, deadline_s=DEADLINE_S, describe_failure=self.logs)
+
+    def await_troubles(self, troubles: dict[str, str]) -> None:
+        """Wait until every member reports these troubles, by address, and no other."""
+
+        def reported() -> list[dict[str, str] | None]:
+            statuses = [member.peek("/chain") for member in self.members]
+            return [
+                status and {one["address"]: one["trouble"] for one in status["members"] if one["trouble"]}
+                for status in statuses
+            ]
+
+        wait_until(
+            lambda: all(one == troubles for one in reported()),
+            deadline_s=DEADLINE_S,
+            describe_failure=lambda: f"{reported()}\n{self.logs()}",
+        )
 
     def writer(self, among: Sequence[Member] = ()) -> Member:
         """Wait until one of these members, by default of all, is the writer."""

@@ -1,10 +1,13 @@
 """The workload `chain`: four members with the real CometBFT and two lenders, under array writers and a `weft run` job.
 
-Each member is killed, partitioned and wiped, in an order that the seed picks, while a thread writes to all of them.
+Each member is killed, partitioned and wiped, and clocks are set ahead and back, in an order that the seed picks, while
+a thread writes to all members. At the end all machines lose power, and start with `weft up` on a busy host.
 Nothing may fail, no acknowledged write may be lost, and all state digests must agree. It needs root and `cometbft`.
 """
 
 import itertools
+import os
+import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,14 +16,20 @@ from threading import Event
 
 import httpx
 
-from harness.chain import RealChain
+from harness.chain import RealChain, cometbft_path
 from harness.network import SWITCH, machines, set_connected
+from harness.waiting import wait_until
 from tests.chaos.outage import CREATE_ON_REQUEST, DEADLINE_S, JOB_MIB, LENT_MIB, LOCAL_MIB, Outage
 from tests.process.conftest import PROGRAMS
 
+BUSY = f"import time\nend = time.monotonic() + {2 * DEADLINE_S}\nwhile time.monotonic() < end: pass"
+
 
 class Chain(Outage):
-    FAULTS = tuple(f"{fault}-{number}" for fault in ("kill", "partition", "wipe") for number in range(4))
+    FAULTS = (
+        *(f"{fault}-{number}" for fault in ("kill", "partition", "wipe") for number in range(4)),
+        *(f"{direction}-{clocks}" for direction in ("ahead", "behind") for clocks in ("one", "all")),
+    )
 
     def start(self):
         names = ("user", "l1", "l2", "m0", "m1", "m2", "m3")
@@ -67,15 +76,37 @@ class Chain(Outage):
                     self.acknowledged.append(f"o{number}")
 
     def inflict(self, fault):
-        kind, _, number = fault.partition("-")
-        victim = self.chain.members[int(number)]
+        kind, _, which = fault.partition("-")
+        if kind in ("ahead", "behind"):
+            seconds = self.rng.choice((90, 600, 3_600, 86_400)) * (1 if kind == "ahead" else -1)
+            self.shift_clocks(self.rng.sample(self.chain.members, 1 if which == "one" else 4), seconds)
+        else:
+            self.fail_member(kind, self.chain.members[int(which)])
+
+    def shift_clocks(self, victims, seconds):
+        for victim in victims:
+            victim.shift_clock(seconds)
+        self.create_array()
+        self.await_progress()
+        if len(victims) == 1:
+            self.chain.await_troubles({victims[0].url: "wrong clock"})
+        for victim in victims:
+            victim.shift_clock(0)
+        self.create_array()
+        self.await_progress()
+        self.chain.await_all()
+        self.say(f"shifted {len(victims)} of the clocks by {seconds} s, and back")
+
+    def fail_member(self, kind, victim):
         was_writer, began_s = victim is self.chain.writer(), time.monotonic()
         if kind == "partition":
             set_connected(victim.machine, False)
         else:
             victim.kill()
         self.create_array()
-        self.say(f"{fault}{', the writer' * was_writer}; new array after {time.monotonic() - began_s:.1f} s")
+        self.say(
+            f"{kind} {victim.name}{', the writer' * was_writer}; new array after {time.monotonic() - began_s:.1f} s"
+        )
         self.await_progress()
         if kind == "partition":
             set_connected(victim.machine, True)
@@ -84,6 +115,30 @@ class Chain(Outage):
                 victim.wipe()
             victim.start()
         self.chain.await_all()
+
+    def restart_all(self):
+        """Each member's machine also gets a node, which cannot join until three coordinators run."""
+        members = self.chain.members
+        machines = [*self.lenders, *(member.machine for member in members)]
+        for pid in [pid for machine in machines for pid in machine.processes()]:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: not any(machine.processes() for machine in machines))
+        began_s = time.monotonic()
+        busy = [self.serve(self.user, f"busy{number}", sys.executable, "-c", BUSY) for number in range(4)]
+        up = ("WEFT_DISCOVERY=off", f"PATH={cometbft_path()}", "weft", "up")
+        starts = [machine.start("env", *up) for machine in self.lenders]
+        for member in self.rng.sample(members, len(members)):
+            starts.append(member.machine.start("env", f"WEFT_DATA_DIR={member.directory}", *up, "--lend", "8MiB"))
+            time.sleep(3 * self.rng.random())
+        for start in starts:
+            output = start.communicate(timeout=2 * DEADLINE_S)
+            assert start.returncode == 0, output
+        wait_until(lambda: [one["status"] for one in self.members()] == ["active"] * 6, deadline_s=DEADLINE_S)
+        self.create_array()
+        for process in busy:
+            process.kill()
+        self.say(f"restarted all machines; new array after {time.monotonic() - began_s:.1f} s")
 
     def check(self):
         self.stopping.set()
@@ -94,6 +149,7 @@ class Chain(Outage):
             assert status == 0, f"{name} has failed: {log[-1000:]}"
         assert [one["incarnation"] for one in self.members()] == self.incarnations, "a lender has lost its memory"
         self.chain.agreed_state()
+        self.restart_all()
         for name in self.acknowledged:
             assert self.chain.members[0].ask(f"/object/{name}").is_success, f"{name} was acknowledged, and is lost"
         assert self.acknowledged

@@ -23,6 +23,7 @@ class Recorder:
 
     def __init__(self):
         self.blocks, self.asked, self.lies, self.proposed = [], set(), False, 0
+        self.blamed = set()
 
     @property
     def height(self):
@@ -48,6 +49,9 @@ class Recorder:
     def accepts(self, block):
         self.asked.add(self.height + 1)
         return self.lies or b"lie" not in block
+
+    def blame(self, member):
+        self.blamed.add(member)
 
     async def commit(self, block):
         self.blocks.append(list(block))
@@ -134,6 +138,17 @@ async def test_a_block_needs_three_of_four_votes(kind, tmp_path):
             for number in range(5):
                 await members.write(b"%d with %d" % (number, liars))
             assert (b"lie" in await members.agreed()) == (liars == 3)
+
+
+async def test_the_proposer_of_a_rejected_block_is_blamed(kind, tmp_path):
+    async with Members(kind, tmp_path) as members:
+        *honest, liar = members.applications
+        liar.lies = True
+        for number in range(200):
+            await members.write(b"%d" % number)
+            if number >= 12 and all(one.blamed for one in honest):
+                break
+        assert [one.blamed for one in members.applications] == [{3}, {3}, {3}, set()]
 
 
 async def test_two_members_wait_for_a_third(kind, tmp_path):

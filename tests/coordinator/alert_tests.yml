@@ -100,6 +100,31 @@ tests:
           - exp_labels: {job: weft, severity: warning, instance: a}
             exp_annotations:
               summary: Coordinator a cannot be scraped. Check its process and the token.
+  - name: WeftMemberFaulty
+    interval: 1m
+    input_series:
+      - {series: 'weft_member_faulty{job="weft", instance="a", member="d", reason="wrong clock"}', values: 1x9}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: WeftMemberFaulty, exp_alerts: []}
+      - eval_time: 2m
+        alertname: WeftMemberFaulty
+        exp_alerts:
+          - exp_labels: {job: weft, member: d, reason: wrong clock, severity: warning}
+            exp_annotations:
+              summary: Member d of the chain does not work (wrong clock). `weft doctor` has the remedy.
+  - name: WeftBlockRejected
+    interval: 1m
+    input_series:
+      - {series: 'weft_proposals_rejected_total{job="weft", instance="a"}', values: 0x4 1x20}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: WeftBlockRejected, exp_alerts: []}
+      - eval_time: 5m
+        alertname: WeftBlockRejected
+        exp_alerts:
+          - exp_labels: {job: weft, severity: warning}
+            exp_annotations:
+              summary: Members of the chain have rejected a block. `weft status` names a member that lies or has a wrong clock.
+      - {eval_time: 16m, alertname: WeftBlockRejected, exp_alerts: []}
   - name: WeftNoWriter
     interval: 1m
     input_series:

@@ -62,7 +62,7 @@ def test_block_of_many_transactions_is_rejected_unread(cluster, monkeypatch):
 
     count(abci, "_read_varint")
     count(application, "open_request")
-    service = abci.AbciService(cluster.host.coordinator.member.application, ())
+    service = abci.AbciService(cluster.host.coordinator.member.application, (), lambda _: None)
     proposal = abci.encode([(abci._Method.PROCESS_PROPOSAL, abci.encode([(1, b"")] * 100_000))])
 
     class Sink:

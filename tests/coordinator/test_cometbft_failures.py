@@ -1,10 +1,11 @@
-"""A CometBFT that keeps failing is reported with the right remedy."""
+"""A CometBFT that keeps failing is reported with the right remedy, and its log is pruned."""
 
 import io
 
 import pytest
 
 from weft.ledger.cometbft import process
+from weft.ledger.cometbft.wal import WalPruner
 from weft.model.errors import Failed
 from weft.runtime.telemetry import Log
 from weft.testing.chain_machines import new_chain
@@ -21,3 +22,20 @@ async def test_only_damaged_data_is_to_be_deleted(tmp_path, monkeypatch, cause, 
             None
         )
     assert (f"delete {tmp_path}" in raised.value.message) == advises_deleting
+
+
+def test_log_keeps_what_follows_the_last_block(tmp_path):
+    (folder := tmp_path / "data/cs.wal").mkdir(parents=True)
+    pruner = WalPruner(tmp_path)
+
+    def prune(height, *added):
+        for name in added:
+            (folder / name).touch()
+        pruner.prune(height)
+        return sorted(path.name for path in folder.iterdir())
+
+    assert prune(7, "wal", "wal.999") == ["wal", "wal.999"]
+    assert prune(8, "wal.1000") == ["wal", "wal.1000", "wal.999"]
+    assert prune(9) == ["wal", "wal.1000"]
+    assert prune(10) == ["wal", "wal.1000"]
+    assert prune(11) == ["wal"]

@@ -104,7 +104,8 @@ async def test_only_the_writer_exports_what_heartbeats_report() -> None:
 async def test_rules_use_existing_metrics_and_are_tested_and_documented(client: ApiClient) -> None:
     rules = (DOCS / "alerts.yml").read_text()
     known = set(re.findall(r"# HELP (\w+)", client.coordinator.metrics.text()))
-    assert set(re.findall(r"weft_\w+", rules)) <= known
+    # Only a member of a chain has this one. tests/process/chain/test_lies.py reads it.
+    assert set(re.findall(r"weft_\w+", rules)) - known == {"weft_proposals_rejected_total"}
     assert [prefix for prefix in WRITER_ONLY if not any(name.startswith(prefix) for name in known)] == []
     for path in (RULE_TESTS, DOCS / "reference" / "nodes.md"):
         assert set(re.findall(r"Weft[A-Z]\w+", path.read_text())) == set(re.findall(r"alert: (\w+)", rules))

@@ -253,7 +253,7 @@ def serve_abci(frames: bytes) -> None:
         reader, writer = asyncio.StreamReader(), _Discarding()
         reader.feed_data(frames)
         reader.feed_eof()
-        await abci.AbciService(_Application(), ["ab"]).serve(reader, writer)
+        await abci.AbciService(_Application(), ["ab"], lambda _: None).serve(reader, writer)
 
     asyncio.run(serve())
 

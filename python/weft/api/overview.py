@@ -48,7 +48,8 @@ class CoordinatorOverview(msgspec.Struct, frozen=True, kw_only=True):
     """A coordinator, with the fingerprint of its machine's key and that machine's nodes, as far as they are known.
 
     A writer is `isolated` while it cannot reach the journal. `is_removed` says that an operator removed its machine.
-    Another is `unknown` for the first seconds of a term, until it reports.
+    Another is `unknown` for the first seconds of a term, until it reports. `trouble` says why a member of a chain
+    responds but does not work.
     """
 
     address: str
@@ -56,6 +57,7 @@ class CoordinatorOverview(msgspec.Struct, frozen=True, kw_only=True):
     key: str | None
     nodes: list[str]
     is_removed: bool
+    trouble: str | None = None
 
 
 class NodeOverview(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,15 +10,8 @@ def member_table(status: ChainStatus) -> Table:
     """The members, for `weft status`."""
     table = new_table("member", "role", ">height", "key")
     for one in status.members:
-        table.add_row(one.address, one.role, "-" if one.height is None else str(one.height), one.key)
+        table.add_row(one.address, one.trouble or one.role, "-" if one.height is None else str(one.height), one.key)
     return table
-
-
-def member_troubles(status: ChainStatus) -> list[str]:
-    """The members that respond but do not vote. The writer itself reports those that are offline."""
-    return [
-        f"member {one.address} is {one.role}" for one in status.members if one.role in ("catching up", "disconnected")
-    ]
 
 
 def describe_margin(status: ChainStatus) -> str:

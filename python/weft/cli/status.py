@@ -9,14 +9,14 @@ from msgspec import UNSET, Struct, UnsetType
 from rich.table import Table
 
 from weft.api.caches import CacheSummary
-from weft.api.chain import ChainStatus
+from weft.api.chain import ChainStatus, describe_troubles
 from weft.api.cluster import ClusterInfo, PeerInfo
 from weft.api.endpoints import EndpointInfo
 from weft.api.items import Item, MachineRisk
 from weft.api.overview import CoordinatorOverview, EngineOverview, FailedJob, OverviewPart, UserOverview
 from weft.api.regions import RegionList
 from weft.cli.cache import cache_table
-from weft.cli.chain_status import describe_margin, member_table, member_troubles
+from weft.cli.chain_status import describe_margin, member_table
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.coordinators import probed_overview, write_trouble
 from weft.cli.item_tables import item_table
@@ -101,7 +101,9 @@ def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview
         if overview.engines and on_lone_engines is not None:
             on_lone_engines(overview.engines)
         raise
-    lagging = [] if chain is UNSET else member_troubles(chain)
+    found = [failure] if failure else overview.cluster.troubles if overview.cluster else []
+    # The writer's own account of the members may be two seconds older.
+    found = list(dict.fromkeys([*found, *(() if chain is UNSET else describe_troubles(chain.members))]))
     return Status(
         cluster=described,
         endpoints=cluster.endpoints().endpoints,
@@ -109,7 +111,7 @@ def read_status(cluster: Cluster, on_lone_engines: Callable[[list[EngineOverview
         items=cluster.ask(cluster.coordinator.items()),
         risks=cluster.ask(cluster.coordinator.risks()).machines,
         caches=caches,
-        troubles=[failure] if failure else [*(overview.cluster.troubles if overview.cluster else ()), *lagging],
+        troubles=found,
         suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
         unknown=[node.id for node in overview.nodes or () if node.status == "unknown"],
         failed_jobs=overview.failed_jobs or [],

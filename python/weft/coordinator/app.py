@@ -601,6 +601,8 @@ class Coordinator:
         )
         caches = CacheHandlers(writer, beats, self.metrics, self._clock)
         engines = self._dispatching.engines
+        chain = ChainHandlers(self.member)
+        chain.register(self.metrics)
         TroubleMetrics(writer, beats, self._judge, faults, observations, engines).register(self.metrics)
         self._overview = OverviewHandlers(
             writer,
@@ -616,6 +618,7 @@ class Coordinator:
             observations,
             engines,
             self._machines,
+            chain.last_seen,
             self._clock,
             self.metrics,
         )
@@ -649,7 +652,7 @@ class Coordinator:
             ObjectHandlers(writer, self._changes, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
             self._region_handlers(),
-            *(QuotaHandlers(writer), RangeHandlers(writer), ChainHandlers(self.member)),
+            *(QuotaHandlers(writer), RangeHandlers(writer), chain),
             *(layers, receipts, caches, self._overview, self.coordinators, self.rotation, self.engines),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),
         )

@@ -1,11 +1,12 @@
 """The machines of the cluster, from the keys in the log and the reports of their nodes and coordinators."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
 from msgspec.structs import replace
 
+from weft.api.chain import MemberInfo
 from weft.api.overview import CoordinatorOverview
 from weft.api.secret import Holder, KeyringReport
 from weft.config import is_loopback
@@ -62,8 +63,8 @@ class Machines:
         roles = [*self._coordinator_holders(), *(one for name in names for one in self._holders(name, silent))]
         return [replace(one, status="removed") if one.key in removed else one for one in roles]
 
-    def describe_coordinators(self) -> list[CoordinatorOverview]:
-        """The coordinators, the writer first."""
+    def describe_coordinators(self, members: Sequence[MemberInfo]) -> list[CoordinatorOverview]:
+        """The coordinators, the writer first. `members` are those of a chain."""
         state, known = self._writer.state, self._coordinators
         # Only a shared journal names its writer.
         others = self._coordinator_holders() if known.writer_address else []
@@ -76,6 +77,7 @@ class Machines:
         heard = known.heard_since(since_ms) | {
             one for one, (_, at_ms) in self._of_coordinators.items() if at_ms > since_ms
         }
+        troubles = {one.key: one.trouble or one.role for one in members if one.describe_trouble()}
         return [
             CoordinatorOverview(
                 address=address,
@@ -83,6 +85,7 @@ class Machines:
                 key=key and fingerprint(key),
                 nodes=sorted(name for name in names.get(key or "", ()) if name in state.nodes),
                 is_removed=key in removed,
+                trouble=troubles.get(fingerprint(key)) if key else None,
             )
             for address, key in sorted(keys.items(), key=lambda row: (row[0] != known.address, row[0]))
         ]

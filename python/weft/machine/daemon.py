@@ -49,6 +49,12 @@ class Starter:
         """Whether it has not been told yet how the start went."""
         return self._descriptor is not None
 
+    def notify(self, notice: str) -> None:
+        """Have it print a notice, and go on waiting."""
+        if self._descriptor is not None:
+            with contextlib.suppress(OSError):
+                os.write(self._descriptor, json.dumps([notice]).encode() + b"\n")
+
     def tell(self, reason: str | None) -> None:
         """Tell it why the start failed, or that it did not."""
         self._on_told()
@@ -98,6 +104,10 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: Start
     def parts_for(lend: str | None) -> list[Part]:
         return _parts(directory, structs.replace(current(), lend=lend), node)
 
+    def on_slow(notice: str) -> None:
+        tell(f"weft up: {notice}")
+        starter.notify(notice)
+
     def on_ready() -> None:
         restarts = partial(serve_restarts, supervisor, directory, parts_for, stop)
         background.add(start_background("serving restarts", restarts, report))
@@ -110,7 +120,7 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: Start
 
     try:
         supervisor = Supervisor(parts_for(settings.lend), write)
-        await supervisor.run(stop, on_ready)
+        await supervisor.run(stop, on_ready, on_slow)
         return supervisor.has_lost_data
     finally:
         for task in background:

@@ -78,7 +78,8 @@ def start_in_background(directory: Path) -> None:
         if not is_readable(ready, _NOTICE_S):
             click.echo(f"weft: still starting; {directory / LOG_FILE} shows the progress", err=True)
         # The pipe closes when that process ends, and every wait in it has a deadline.
-        answer = ready.readline()
+        while (answer := ready.readline()).startswith(b"["):
+            click.echo(f"weft: {json.loads(answer)[0]}", err=True)
     if not answer:
         raise CommandFailed(f"weft exited during startup; see {directory / LOG_FILE}")
     if (reason := json.loads(answer)) is not None:

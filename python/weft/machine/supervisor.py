@@ -4,7 +4,8 @@ The node needs the coordinator to hand its memory to other nodes, so it starts a
 
 What if this process is killed? The kernel then sends SIGTERM to both, because each has asked for that signal. What if a
 process fails at its first start? Its settings are probably wrong, and trying again would not help, so this process ends
-with its last line. Later it is started again after a pause, which grows while it keeps failing.
+with its last line. Later it is started again after a pause, which grows while it keeps failing. What if it is only
+slow? Then all keep running: a node may be waiting for a chain that needs this machine's coordinator.
 """
 
 import asyncio
@@ -23,8 +24,8 @@ from weft.runtime.restarting import start_background
 
 Write = Callable[[bytes], None]
 
-READY_S: Final = 20.0
-"""How long a process may take to be ready at the first start: loading Python, replaying a log, finding the cluster."""
+READY_S: Final = 60.0
+"""How long a start is waited for: loading Python, replaying a log, finding the cluster."""
 _TAKE_OVER_S: Final = 120.0
 """The same for one that takes over. It has shorter deadlines of its own."""
 _STOP_S: Final = 40.0
@@ -124,16 +125,21 @@ class Supervisor:
         self.has_lost_data = False
         """Whether the node has stopped with the only copy of some data."""
 
-    async def run(self, stop: asyncio.Event, on_ready: Callable[[], None]) -> None:
-        """Start every part after the one before it is ready, and call `on_ready`. Raises CommandFailed if one fails."""
+    async def run(self, stop: asyncio.Event, on_ready: Callable[[], None], on_slow: Callable[[str], None]) -> None:
+        """Start each part when the one before is ready or slow, then call `on_ready`. Raises CommandFailed."""
         stopped = asyncio.create_task(stop.wait())
         children = self._children
         try:
             for part in self._parts:
                 child = await self._start(part)
                 children.append(child)
-                if not await _is_ready(child, stopped):
-                    return
+                try:
+                    if not await _is_ready(child, stopped, READY_S):
+                        return
+                except CommandFailed as error:
+                    if child.process.returncode is not None:
+                        raise
+                    on_slow(f"{error.message} (it keeps starting)")
             on_ready()
             for part in self._parts:
                 self._watch(part.name)

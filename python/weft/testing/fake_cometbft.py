@@ -51,7 +51,10 @@ class FakeNetwork:
         if len(voters) < self._quorum or not any(process.waiting for process in voters):
             return False
         block = list(proposer.application.propose(list(proposer.waiting)))
-        if sum(process.application.accepts(block) for process in voters) < self._quorum:
+        rejecting = [process for process in voters if not process.application.accepts(block)]
+        for process in rejecting:
+            process.application.blame(self._turn)
+        if len(voters) - len(rejecting) < self._quorum:
             return False
         self.blocks.append(block)
         for process in voters:
@@ -63,6 +66,7 @@ class FakeCometBft:
     """The `CometBft` of one process."""
 
     application: Application
+    has_failed = False
 
     def __init__(self, network: FakeNetwork, member: int) -> None:
         self.waiting: dict[bytes, set[FakeCometBft]] = {}

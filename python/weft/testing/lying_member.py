@@ -54,6 +54,11 @@ class LyingCometBft:
         """As `CometBft.peer_count`."""
         return self._cometbft.peer_count
 
+    @property
+    def has_failed(self) -> bool:
+        """As `CometBft.has_failed`."""
+        return self._cometbft.has_failed
+
     async def run(self, application: Application) -> None:
         """As `CometBft.run`."""
         assert isinstance(application, ChainApplication)
@@ -64,7 +69,7 @@ class _Liar:
     def __init__(self, honest: ChainApplication, lie: Callable[[], Lie | None]) -> None:
         self._honest, self._lie = honest, lie
         self._committed: Sequence[bytes] = ()
-        self.resume, self.admit, self.keep = honest.resume, honest.admit, honest.keep
+        self.resume, self.admit, self.keep, self.blame = honest.resume, honest.admit, honest.keep, honest.blame
 
     @property
     def height(self) -> int:

@@ -40,6 +40,8 @@ def test_one_liar_changes_nothing_and_three_do(chain):
         chain.agreed_state()
         assert sizes(honest) == written, lie
 
+    chain.await_troubles({liar.url: "false blocks"})
+
     for member in chain.members[1:3]:
         member.lie.write_text(Lie.ALTER_EVENT)
         liar.lie.write_text(Lie.ALTER_EVENT)

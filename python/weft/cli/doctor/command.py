@@ -14,6 +14,7 @@ from rich.markup import escape
 
 from weft.cli.connection import coordinator_option, json_option
 from weft.cli.coordinators import probed_overview, write_trouble, writer_url
+from weft.cli.doctor.chain import check_members
 from weft.cli.doctor.devices import check_gpu, check_kvm, check_net_plugin, check_rdma
 from weft.cli.doctor.finding import Finding, limited, missing, ok
 from weft.cli.doctor.machine import (
@@ -95,6 +96,7 @@ def examine(coordinator: str | None) -> list[Finding]:
         check_congestion(_ROOT),
         writer,
         *(check_coordinators(coordinator) if is_reached else ()),
+        *(check_members(coordinator) if is_reached else ()),
         *check_encryption(coordinator),
         *check_reachability(coordinator),
         *check_programs(),

@@ -10,6 +10,7 @@ from weft.coordinator.chain.backend import ChainBackend
 from weft.coordinator.chain.blocks import Decided, Head, decide_block
 from weft.coordinator.chain.cache import ChainCache, Checkpoint
 from weft.coordinator.chain.requests import Request, open_request
+from weft.coordinator.chain.suspects import Suspects
 from weft.ledger.cometbft.interface import TRANSACTION_BYTES_MAX
 from weft.ledger.core.replay import follow
 from weft.ledger.journal import Journal
@@ -25,6 +26,8 @@ REQUESTS_BYTES_MAX: Final = 2 * TRANSACTION_BYTES_MAX
 """The requests of one block."""
 _ADMITTED_MAX: Final = 8
 """Requests of one member between two commits, so that it cannot fill CometBFT's queue. An honest one needs two."""
+
+_MISTIMED: Final = "its time is ahead of this member's clock"
 
 _head_decoder: Final = msgspec.msgpack.Decoder(Head)
 
@@ -44,6 +47,7 @@ class ChainApplication:
     ) -> None:
         self._chain, self._backend, self._journal, self._cache = chain, backend, journal, cache
         self._clock, self._log = clock, log
+        self.suspects, self._last_rejection = Suspects(clock), ""
         self._admitted: Counter[int] = Counter()
         self._last: tuple[Sequence[bytes], Decided] | None = None
         """The block that was last decided at this height. It is usually the one that is voted on and committed."""
@@ -88,9 +92,13 @@ class ChainApplication:
     def accepts(self, block: Sequence[bytes]) -> bool:
         if block and isinstance(reason := self._check(block), str):
             self._rejected.add()
+            self._last_rejection = reason
             self._log.limited_warning("a proposed block was rejected", reason=reason, height=self.height + 1)
             return False
         return True
+
+    def blame(self, member: int) -> None:
+        self.suspects.add(member, is_mistimed=self._last_rejection == _MISTIMED)
 
     async def commit(self, block: Sequence[bytes]) -> None:
         backend, state = self._backend, self._backend.writer.state
@@ -132,8 +140,10 @@ class ChainApplication:
             at_ms, last_ms = _head_decoder.decode(block[0]).marks.at_ms, self._backend.marks.at_ms
         except msgspec.DecodeError, UnicodeDecodeError:
             return "its head is malformed"
-        if not is_committed and not last_ms <= at_ms <= max(last_ms, self._clock.now_ms() + AHEAD_MS_MAX):
-            return "its time is before the last block's, or ahead of this member's clock"
+        if not is_committed and at_ms < last_ms:
+            return "its time is before the last block's"
+        if not is_committed and at_ms > max(last_ms, self._clock.now_ms() + AHEAD_MS_MAX):
+            return _MISTIMED
         decided = self._decide(requests, at_ms)
         if decided.head != block[0]:
             return "its events do not follow from its requests"

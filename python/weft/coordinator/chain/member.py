@@ -4,17 +4,19 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from weft.api.chain import ChainStatus, ComplaintBody, MemberInfo, MemberRole, MemberState, complaint_message
+from msgspec.structs import replace
+
+from weft.api.chain import ChainStatus, ComplaintBody, MemberState, complaint_message
 from weft.coordinator.chain.application import ChainApplication
 from weft.coordinator.chain.backend import ChainBackend, ChainPorts
+from weft.coordinator.chain.standing import judge_members
 from weft.coordinator.chain.writer_watch import WriterWatch
-from weft.model.access import fingerprint
 from weft.model.signing_keys import Domain, verify
 from weft.runtime.interfaces import Clock
 from weft.runtime.telemetry import Log, Metrics
 
-_BEHIND_MAX: Final = 2
-"""Blocks that a healthy member may lack while it is asked."""
+_SURVEY_S: Final = 2.0
+"""How often the writer asks all members, for the overview and the metrics."""
 
 
 class Member:
@@ -37,9 +39,10 @@ class Member:
         self.application = ChainApplication(
             ports.chain, backend, ports.cached.journal, ports.cache, clock, log, metrics
         )
-        self.watch = WriterWatch(ports, backend, clock, token, lease_ms)
+        self.watch = WriterWatch(ports, backend, self.application.suspects, clock, token, lease_ms)
         self.backend = backend
-        self._ports, self._log = ports, log
+        self._ports, self._clock, self._log = ports, clock, log
+        self._status: ChainStatus | None = None
         self._on_begun, self._on_followed = on_begun, on_followed
         self._was_writer = False
         self._cometbft: asyncio.Task[None] | None = None
@@ -53,6 +56,11 @@ class Member:
         """Whether the writer responds."""
         return self.watch.sees_writer
 
+    @property
+    def status(self) -> ChainStatus | None:
+        """The members as the writer has last seen them; None on a follower."""
+        return self._status if self.backend.writer.is_leader else None
+
     async def start(self) -> None:
         """The cache is loaded already, and CometBFT starts only when everything listens to the writer."""
         self._log.info("member of a chain", chain=self._ports.chain.chain_id, height=self.backend.height)
@@ -61,10 +69,13 @@ class Member:
         """Poll until cancelled. CometBFT runs on until `leave`. Raises if it fails."""
         self._on_followed()
         self._cometbft = asyncio.create_task(self._ports.cometbft.run(self.application), name="cometbft")
-        while not self._cometbft.done():
-            if not self.backend.writer.is_leader:
-                self._on_followed()
-            await self.watch.check()
+        async with asyncio.TaskGroup() as group:
+            survey = group.create_task(self._survey(), name="survey of the members")
+            while not self._cometbft.done():
+                if not self.backend.writer.is_leader:
+                    self._on_followed()
+                await self.watch.check()
+            survey.cancel()
         self._cometbft.result()
 
     async def leave(self) -> None:
@@ -91,29 +102,25 @@ class Member:
 
     async def describe(self) -> ChainStatus:
         """Ask all members for their state now."""
-        chain, own = self._ports.chain, self.watch.state()
+        own, began_ms = self.watch.state(), self._clock.monotonic_ms()
 
         async def ask(index: int) -> MemberState | None:
-            return own if index == own.member else await self.watch.ask(index, own.height)
+            if index == own.member:
+                return own
+            state = await self.watch.ask(index, own.height)
+            return state and replace(state, now_ms=state.now_ms - (self._clock.monotonic_ms() - began_ms))
 
-        states = await asyncio.gather(*map(ask, range(len(chain.members))))
-        # A faulty member may report any height.
-        heights = sorted((state.height for state in states if state is not None), reverse=True)
-        reached = max(own.height, heights[min(chain.faults_max, len(heights) - 1)])
-        members = [
-            MemberInfo(
-                address=member.address,
-                key=fingerprint(member.key),
-                role=_role(state, reached),
-                height=None if state is None else state.height,
-                complains=bool(marks.complainant),
-            )
-            for member, state, marks in zip(chain.members, states, self.backend.marks.members, strict=True)
-        ]
-        working = sum(member.role in ("writer", "follower") for member in members)
-        return ChainStatus(
-            chain_id=chain.chain_id, term=int(self._term()), members=members, failures_left=working - chain.quorum
-        )
+        states = await asyncio.gather(*map(ask, range(len(self._ports.chain.members))))
+        self._status = judge_members(self._ports.chain, self.backend.marks, states, own, int(self._term()))
+        return self._status
+
+    async def _survey(self) -> None:
+        while True:
+            if self.backend.writer.is_leader:
+                await self.describe()
+            else:
+                self._status = None
+            await asyncio.sleep(_SURVEY_S)
 
     def _on_block(self) -> None:
         self.watch.on_block()
@@ -131,13 +138,3 @@ class Member:
     def _term(self) -> float:
         ledger = self.backend.writer.state.ledger
         return 0.0 if ledger is None else float(ledger.term)
-
-
-def _role(state: MemberState | None, height: int) -> MemberRole:
-    if state is None:
-        return "offline"
-    if state.peer_count == 0:
-        return "disconnected"
-    if state.height < height - _BEHIND_MAX:
-        return "catching up"
-    return "writer" if state.is_writing else "follower"

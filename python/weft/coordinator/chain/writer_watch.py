@@ -12,6 +12,7 @@ from weft.api.chain import ChainPoll, MemberState
 from weft.api.client.call import ApiCall, as_request, parse
 from weft.api.client.interfaces import AsyncHttp
 from weft.coordinator.chain.backend import ChainBackend, ChainPorts
+from weft.coordinator.chain.suspects import Suspects
 from weft.coordinator.writer.changes import Changes
 from weft.model.ids import Term
 from weft.runtime.interfaces import Clock
@@ -24,8 +25,15 @@ class WriterWatch:
     """One member's side of the polls. `token` returns the current one for requests to other members."""
 
     def __init__(
-        self, ports: ChainPorts, backend: ChainBackend, clock: Clock, token: Callable[[], str], lease_ms: int
+        self,
+        ports: ChainPorts,
+        backend: ChainBackend,
+        suspects: Suspects,
+        clock: Clock,
+        token: Callable[[], str],
+        lease_ms: int,
     ) -> None:
+        self._suspects = suspects
         self._ports, self._backend, self._clock, self._token, self._lease_ms = ports, backend, clock, token, lease_ms
         self._poll_ms = min(_POLL_MS_MAX, lease_ms // _POLLS_PER_LEASE)
         self._blocks = Changes(clock)
@@ -114,6 +122,10 @@ class WriterWatch:
             height=self._backend.height,
             peer_count=self._ports.cometbft.peer_count,
             is_writing=self._backend.writer.is_writing and not self.is_stuck,
+            has_failed_engine=self._ports.cometbft.has_failed,
+            now_ms=self._clock.now_ms(),
+            mistimed=self._suspects.mistimed,
+            lying=self._suspects.lying,
         )
 
     async def close(self) -> None:

@@ -2,10 +2,11 @@
 
 from dataclasses import dataclass
 
-from weft.api.chain import ChainStatus, MemberState
+from weft.api.chain import ChainStatus, MemberInfo, MemberState
 from weft.api.server import Call
 from weft.coordinator.chain.member import Member
 from weft.model.errors import ChainNotFound
+from weft.runtime.telemetry import Labels, Metrics
 
 
 @dataclass
@@ -25,6 +26,20 @@ class ChainHandlers:
     async def complain_of_writer(self, call: Call) -> MemberState:
         """POST /chain/complaints."""
         return self._existing().order_complaint(call.body)
+
+    def last_seen(self) -> list[MemberInfo]:
+        """The members as the writer has last seen them. Empty on a follower, and without a chain."""
+        status = None if self._member is None else self._member.status
+        return [] if status is None else status.members
+
+    def register(self, metrics: Metrics) -> None:
+        """Add the gauge of the members that do not work."""
+        metrics.gauges(
+            "weft_member_faulty", "A member of the chain that does not work.", ("member", "reason"), self._faulty
+        )
+
+    def _faulty(self) -> dict[Labels, float]:
+        return {(one.address, one.trouble or one.role): 1 for one in self.last_seen() if not one.works}
 
     def _existing(self) -> Member:
         if self._member is None:

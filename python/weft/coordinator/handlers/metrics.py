@@ -22,7 +22,7 @@ WRITER_ONLY = (
     *("orchd_nodes", "orchd_node_heartbeat_age_ms", "orchd_pool_", "weft_engines", "weft_placements"),
     *("weft_node_", "weft_nodes_silent", "weft_lent_bytes", "weft_corrupted_connections", "weft_cache_"),
     *("weft_regions_", "weft_jobs_failed", "weft_attached_", "weft_remote_", "weft_range_page_"),
-    *("weft_objects_restless", "weft_copies_planned"),
+    *("weft_objects_restless", "weft_copies_planned", "weft_member_faulty"),
 )
 """Prefixes of the gauges that depend on heartbeats and reports. A follower would show a healthy, idle cluster, and a
 writer that has lost its lease may be the one that is cut off."""

@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from weft import __version__
+from weft.api.chain import MemberInfo, describe_troubles
 from weft.api.nodes import Done
 from weft.api.overview import ClusterOverview, EngineOverview, NodeLoad
 from weft.api.server import Call, Content, Stream
@@ -98,6 +99,7 @@ class OverviewHandlers:
         observations: NodeObservations,
         engines: Callable[[], list[EngineOverview]],
         machines: Machines,
+        members: Callable[[], list[MemberInfo]],
         clock: Clock,
         metrics: Metrics,
     ) -> None:
@@ -114,6 +116,7 @@ class OverviewHandlers:
         self._observations = observations
         self._engines = engines
         self._machines = machines
+        self._members = members
         self.history = Recorder(self._read_rates)
         self._draining = False
         self._is_probing = False
@@ -228,10 +231,12 @@ class OverviewHandlers:
         failed = describe_failed_jobs(self._faults, self._beats)
         regions = self._regions.describe(state, region_traffic(self._beats.heard, silent))
         engines, caches = self._engines(), self._caches.summaries()
-        coordinators = self._machines.describe_coordinators()
+        members = self._members()
+        coordinators = self._machines.describe_coordinators(members)
         unavailable = self._repair.replication.count_unavailable(_OBJECTS_LOOKED_AT_MAX)
         troubles = [
             *coordinator_troubles(coordinators),
+            *describe_troubles(members),
             *nodes.troubles,
             *other_troubles(self._judge.conditions(), failed, engines, ledger, unavailable),
         ]

@@ -6,7 +6,7 @@ this needs no protobuf library.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from enum import IntEnum
 from typing import Any, Final
 
@@ -38,10 +38,15 @@ class _Method(IntEnum):
 
 
 class AbciService:
-    """Answers CometBFT's four connections. Only the nodes in `peer_ids` may connect to it."""
+    """Answers CometBFT's four connections. Only the nodes in `peer_ids` may connect to it.
 
-    def __init__(self, application: Application, peer_ids: Collection[str]) -> None:
-        self._application = application
+    `on_rejected` gets the hash of each rejected proposal.
+    """
+
+    def __init__(
+        self, application: Application, peer_ids: Collection[str], on_rejected: Callable[[bytes], None]
+    ) -> None:
+        self._application, self._on_rejected = application, on_rejected
         self._peer_ids = {peer_id.encode() for peer_id in peer_ids}
         self._block: Sequence[bytes] = ()
 
@@ -78,7 +83,10 @@ class AbciService:
             case _Method.PREPARE_PROPOSAL:
                 return [(1, transaction) for transaction in application.propose(_strings(request, 2))]
             case _Method.PROCESS_PROPOSAL:
-                return [(1, _ACCEPT if application.accepts(_strings(request, 1)) else _REJECT)]
+                if application.accepts(_strings(request, 1)):
+                    return [(1, _ACCEPT)]
+                self._on_rejected(b"".join(_strings(request, 4)))
+                return [(1, _REJECT)]
             case _Method.FINALIZE_BLOCK:
                 if request[5] != [application.height + 1]:
                     raise Failed(f"cometbft sent a block that does not follow height {application.height}")

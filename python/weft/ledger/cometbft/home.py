@@ -25,6 +25,8 @@ ABCI_SOCKET: Final = "abci.sock"
 RPC_SOCKET: Final = "rpc.sock"
 """Both are relative to the home directory, because a socket's path has at most 107 bytes."""
 DATA: Final = "data"
+_POWER: Final = "10"
+"""A member skips block sync if it has a third of all power, rounded down. With 1 each, that is true of four."""
 
 _SETTINGS: Final[dict[str, str | int | bool]] = {
     "proxy_app": f"unix://{ABCI_SOCKET}",
@@ -47,6 +49,9 @@ _SETTINGS: Final[dict[str, str | int | bool]] = {
     "consensus.timeout_commit": "0s",
     "consensus.skip_timeout_commit": True,
     "consensus.create_empty_blocks": False,
+    # A block's time never decreases, so with the default of 60 s no block is valid after clocks are set back. Weft
+    # does not use that time, and one member cannot choose it: it is the median of the votes.
+    "consensus.block_time_tolerance": "2000000h",
     "mempool.max_tx_bytes": TRANSACTION_BYTES_MAX,
     "storage.discard_abci_responses": True,
     "tx_index.indexer": "null",
@@ -104,7 +109,7 @@ def _genesis(chain: Chain) -> dict[str, Any]:
         "genesis_time": began.strftime("%Y-%m-%dT%H:%M:%SZ"),
         "chain_id": chain.chain_id,
         "app_hash": APP_HASH.hex(),
-        "validators": [_validator(member) | {"power": "1"} for member in chain.members],
+        "validators": [_validator(member) | {"power": _POWER} for member in chain.members],
         "consensus_params": {
             "block": {"max_bytes": str(BLOCK_BYTES_MAX), "max_gas": "-1"},
             "evidence": {"max_age_num_blocks": "100000", "max_age_duration": "172800000000000", "max_bytes": str(MIB)},

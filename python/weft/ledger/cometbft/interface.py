@@ -33,6 +33,9 @@ class Application(Protocol):
     def accepts(self, block: Sequence[bytes]) -> bool:
         """Whether to vote for a proposal. A member that catches up is not asked."""
 
+    def blame(self, member: int) -> None:
+        """This member has signed the proposal that was last rejected. The signer is not always found."""
+
     async def commit(self, block: Sequence[bytes]) -> None:
         """Apply the next block, for which more than two thirds of the members have voted."""
 
@@ -43,6 +46,10 @@ class CometBft(Protocol):
     @property
     def peer_count(self) -> int:
         """How many other members it is connected to."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether its process has exited, and the next one does not respond yet."""
 
     async def run(self, application: Application) -> None:
         """Run until cancelled. Raises what the application raises, and `Failed` if CometBFT cannot run."""

@@ -13,6 +13,7 @@ from weft.ledger.cometbft import rpc
 from weft.ledger.cometbft.abci import AbciService
 from weft.ledger.cometbft.home import ABCI_SOCKET, RPC_SOCKET, dialled_by, node_id, peer_address
 from weft.ledger.cometbft.interface import Application
+from weft.ledger.cometbft.wal import WalPruner
 from weft.model.chain import Chain, ChainMember
 from weft.model.errors import Failed
 from weft.model.remedy import with_remedy
@@ -35,7 +36,8 @@ class CometBftProcess:
     """The CometBFT process of the member `own`, whose `home` has been written."""
 
     def __init__(self, program: str, home: Path, chain: Chain, own: ChainMember, log: Log) -> None:
-        self.peer_count = 0
+        self.peer_count, self.has_failed = 0, False
+        self._node_ids = [node_id(member) for member in chain.members]
         self._program, self._home, self._log = program, home, log
         self._others = [member for member in chain.members if member != own]
         self._dialled = dialled_by(chain, own)
@@ -44,7 +46,13 @@ class CometBftProcess:
 
     async def run(self, application: Application) -> None:
         """As `CometBft.run`."""
-        service = AbciService(application, [node_id(member) for member in self._others])
+        rejected: asyncio.Queue[bytes] = asyncio.Queue(1)
+
+        def on_rejected(block_hash: bytes) -> None:
+            with contextlib.suppress(asyncio.QueueFull):
+                rejected.put_nowait(block_hash)
+
+        service = AbciService(application, [node_id(member) for member in self._others], on_rejected)
         failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -62,7 +70,8 @@ class CometBftProcess:
         self._near_home = f"/proc/self/fd/{descriptor}"
         (self._home / ABCI_SOCKET).unlink(missing_ok=True)
         server = await asyncio.start_unix_server(accept, f"{self._near_home}/{ABCI_SOCKET}")
-        tasks = [asyncio.create_task(self._supervise()), asyncio.create_task(self._keep_connected())]
+        jobs = self._supervise(), self._tend(application), self._find_signers(application, rejected)
+        tasks = [asyncio.create_task(job) for job in jobs]
         try:
             done, _ = await asyncio.wait([failure, *tasks], return_when=asyncio.FIRST_COMPLETED)
             for ended in done:
@@ -86,6 +95,7 @@ class CometBftProcess:
         while True:
             began_s = now_s()
             cause = await self._run_once()
+            self.has_failed = True
             failures = 1 if now_s() - began_s > _STEADY_S else failures + 1
             if failures == _STARTS_MAX:
                 raise Failed(self._explain(cause))
@@ -132,10 +142,22 @@ class CometBftProcess:
         if self._connections:
             await asyncio.wait(self._connections)
 
-    async def _keep_connected(self) -> None:
-        path = f"{self._near_home}/{RPC_SOCKET}"
+    async def _find_signers(self, application: Application, rejected: "asyncio.Queue[bytes]") -> None:
+        """A proposal names its proposer, but CometBFT accepts any member's name there. That of the round has signed."""
+        while True:
+            block_hash = await rejected.get()
+            consensus = await rpc.call(f"{self._near_home}/{RPC_SOCKET}", "consensus_state", rpc.Consensus)
+            if consensus is not None and (signer := consensus.signer_of(block_hash)) in self._node_ids:
+                application.blame(self._node_ids.index(signer))
+
+    async def _tend(self, application: Application) -> None:
+        """Dial the missing members, and prune the write-ahead log."""
+        path, pruner = f"{self._near_home}/{RPC_SOCKET}", WalPruner(self._home)
         while True:
             network = await rpc.call(path, "net_info", rpc.Network)
+            if network is not None:  # It responds only after it has replayed its blocks to the application.
+                self.has_failed = False
+                pruner.prune(application.height)
             connected = set() if network is None else network.peer_ids
             self.peer_count = len(connected)
             missing = [peer_address(member) for member in self._dialled if node_id(member) not in connected]

@@ -39,6 +39,26 @@ class Network(msgspec.Struct):
         return {peer.node_info.id for peer in self.peers or ()}
 
 
+class _Proposer(msgspec.Struct):
+    address: str
+
+
+class _Round(msgspec.Struct):
+    proposal_block_hash: str
+    proposer: _Proposer
+
+
+class Consensus(msgspec.Struct):
+    """The result of `consensus_state`."""
+
+    round_state: _Round
+
+    def signer_of(self, block_hash: bytes) -> str | None:
+        """The node id of the current round's proposer, if the round has this proposal."""
+        is_current = block_hash and self.round_state.proposal_block_hash.lower() == block_hash.hex()
+        return self.round_state.proposer.address.lower() if is_current else None
+
+
 async def call[T](path: str, method: str, kind: type[T], **parameters: object) -> T | None:
     """The result; None if CometBFT is not running, does not respond in time, or returns an error or another kind."""
     body = msgspec.json.encode({"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters})

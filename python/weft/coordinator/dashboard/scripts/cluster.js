@@ -27,7 +27,7 @@ const showCoordinators = (coordinators) => {
   at("coordinators").hidden = !coordinators.length;
   fill(at("coordinator-rows"), coordinators, (one) => one.address, (one) => [
     { label: "Address", text: one.address },
-    { label: "Role", text: one.role, tone: toneOf(one.role) },
+    { label: "Role", text: one.trouble ?? one.role, tone: one.trouble ? "bad" : toneOf(one.role) },
     {
       label: "Machine",
       text: one.is_removed ? "removed" : one.nodes.join(", ") || "no node",
