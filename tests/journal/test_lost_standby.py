@@ -44,6 +44,22 @@ async def waiting() -> AsyncIterator[tuple[PostgresServer, PostgresJournal]]:
             yield server, journal
 
 
+async def test_cancelled_wait_is_recognized_in_any_language(
+    waiting: tuple[PostgresServer, PostgresJournal], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, journal = waiting
+    parse = asyncpg.PostgresLogMessage.new
+
+    def translate(fields: dict[str, str], query: str | None = None) -> asyncpg.PostgresLogMessage:
+        return parse(fields | {"M": "storniere Warten auf synchrone Replikation wegen Benutzeraufforderung"}, query)
+
+    monkeypatch.setattr(asyncpg.PostgresLogMessage, "new", translate)
+    ending = asyncio.create_task(end_wait(server, "pg_cancel_backend"))
+    with pytest.raises(JournalFailed, match="the wait for a standby was cancelled"):
+        await journal.probe()
+    await ending
+
+
 @pytest.mark.parametrize("function", ["pg_cancel_backend", "pg_terminate_backend"])
 async def test_batch_that_no_standby_has_is_not_confirmed(
     waiting: tuple[PostgresServer, PostgresJournal], function: str, monkeypatch: pytest.MonkeyPatch

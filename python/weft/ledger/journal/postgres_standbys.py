@@ -9,8 +9,10 @@ from typing import Any, Final
 
 from weft.model.ids import Position
 
+_WAITING: Final = "SyncRepWaitForLSN"
+"""The server's function that warns of a cancelled wait. The warning has no code of its own, and is translated."""
 _CANCELLED: Final = "synchronous replication"
-"""In the warning for a cancelled wait, which has no code of its own."""
+"""In the English warning, in case a proxy leaves out the function."""
 
 
 class CancelledWaits:
@@ -20,7 +22,7 @@ class CancelledWaits:
         self.count = 0
 
     def __call__(self, _connection: object, notice: Any) -> None:
-        self.count += _CANCELLED in notice.message
+        self.count += notice.server_source_function == _WAITING or _CANCELLED in notice.message
 
 
 class Unconfirmed:
