@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from nats.js.api import DiscardPolicy, PersistMode, RetentionPolicy, StorageType, StreamConfig
+from nats.js.api import ClusterInfo, DiscardPolicy, PersistMode, RetentionPolicy, StorageType, StreamConfig
 from nats.js.errors import NotFoundError, ServiceUnavailableError
 
 from harness.core import CoreHarness, register_node
@@ -19,7 +19,7 @@ from harness.journal_servers import NatsCluster, NatsServer
 from weft.ledger.journal import nats_client as natsclient
 from weft.ledger.journal.nats import NatsJournal
 from weft.ledger.journal.nats_streams import StreamNames, wanted_streams
-from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
+from weft.model.errors import JournalDamaged, JournalFailed, JournalTrimmed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalLocation, parse_journal
 from weft.runtime.closing import closing
@@ -331,6 +331,44 @@ async def test_late_replica_is_not_damage(nats_server: NatsServer, monkeypatch: 
         with pytest.raises(JournalFailed, match="no replica returned position 1") as failure:
             await journal.read(Position(0), 10)
         assert not isinstance(failure.value, JournalDamaged)
+
+
+async def test_tail_of_a_replica_without_leader_is_not_used(nats_server: NatsServer, monkeypatch: Any) -> None:
+    async with closing(await NatsJournal.open(nats_server.location("leaderless"))) as journal:
+        await journal.append(LOG[0], Position(0))
+        ask = journal._jetstream.stream_info
+        stale = replace(await ask(journal._stream), cluster=ClusterInfo(name="c"))
+        await journal.append(LOG[1], Position(1))
+        answers = [stale, stale]
+
+        async def ask_replica(name: str) -> Any:
+            return answers.pop() if answers else await ask(name)
+
+        monkeypatch.setattr(journal._jetstream, "stream_info", ask_replica)
+        assert await journal.tail() == 2
+        answers.append(stale)
+        monkeypatch.setattr("weft.ledger.journal.nats.REQUEST_MS_MAX", 0)
+        with pytest.raises(JournalFailed, match="has no leader"):
+            await journal.read(Position(2), 1)
+
+
+@pytest.mark.parametrize("first", [3, 4])
+async def test_trim_during_a_read_is_not_damage(nats_server: NatsServer, monkeypatch: Any, first: int) -> None:
+    async with closing(await NatsJournal.open(nats_server.location(f"overtaken{first}"))) as journal:
+        for index in range(5):
+            await journal.append(LOG[index], Position(index))
+        ask = journal._ask
+
+        async def trim_first(position: int, count: int) -> Any:
+            await journal.trim(Position(first))
+            return await ask(position, count)
+
+        monkeypatch.setattr(journal, "_ask", trim_first)
+        if first == 3:
+            assert list(await journal.read(Position(2), 3)) == LOG[2:5]
+        else:
+            with pytest.raises(JournalTrimmed):
+                await journal.read(Position(2), 3)
 
 
 async def test_wrong_hint_wakes_follower_once(nats_server: NatsServer) -> None:

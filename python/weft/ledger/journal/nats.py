@@ -55,6 +55,7 @@ from weft.ledger.journal.nats_streams import (
     needs_bound,
     wanted_streams,
     why_full,
+    why_leaderless,
     why_unfit,
 )
 from weft.ledger.journal.nats_sync import check_sync
@@ -170,6 +171,16 @@ class NatsJournal:
 
     async def read(self, after: Position, count_max: int) -> Sequence[SealedBatch]:
         oldest, tail = await self._bounds()
+        while True:
+            try:
+                return await self._read(after, count_max, oldest, tail)
+            except JournalDamaged:
+                # A server steps over deleted messages, so a trim during the read looks like a gap.
+                before, (oldest, tail) = oldest, await self._bounds()
+                if oldest <= before:
+                    raise
+
+    async def _read(self, after: Position, count_max: int, oldest: Position, tail: Position) -> Sequence[SealedBatch]:
         if after + 1 < oldest:
             raise trimmed(self.path, after + 1, oldest)
         last = min(after + count_max, tail)
@@ -367,9 +378,16 @@ class NatsJournal:
 
     async def _bounds(self) -> tuple[Position, Position]:
         """The first and the last position, by the leader. In an empty journal the first is greater than the last."""
-        with self._failing("read"):
-            state = (await (await self._context()).stream_info(self._stream)).state
-        return Position(max(1, state.first_seq)), Position(state.last_seq)
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + REQUEST_MS_MAX / 1_000
+        while True:
+            with self._failing("read"):
+                stream = await (await self._context()).stream_info(self._stream)
+            if (reason := why_leaderless(stream)) is None:
+                return Position(max(1, stream.state.first_seq)), Position(stream.state.last_seq)
+            if loop.time() >= deadline_s:
+                raise JournalFailed(f"cannot read {self.path}: {reason}", path=self.path)
+            await asyncio.sleep(PAUSE_S)
 
     async def _digest_at(self, position: Position, oldest: Position) -> Digest | None:
         """The digest that the next batch must name as its parent; None if the batch at this position was trimmed."""

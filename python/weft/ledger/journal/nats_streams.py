@@ -116,13 +116,20 @@ def largest_first(wanted: StreamConfig, limits: AccountLimits) -> Iterator[int]:
         yield size_bytes
 
 
+def why_leaderless(stream: StreamInfo) -> str | None:
+    """Why this state may be outdated: without a leader, any replica answers with its own. None if there is a leader."""
+    if stream.cluster is not None and not stream.cluster.leader:
+        return f"the stream {stream.config.name} has no leader; start a majority of its servers"
+    return None
+
+
 def why_full(stream: StreamInfo, account: AccountInfo) -> str | None:
     """Why the log's stream would refuse a small batch; None if it would take it."""
     config, state = stream.config, stream.state
     if config.sealed:
         return f"the stream {config.name} is sealed; run weft ledger rebuild into another one"
-    if stream.cluster is not None and not stream.cluster.leader:
-        return f"the stream {config.name} has no leader; start a majority of its servers"
+    if (reason := why_leaderless(stream)) is not None:
+        return reason
     if 0 < (config.max_msgs or 0) <= state.messages:
         return f"the stream is full; raise its limit with: nats stream edit {config.name} --max-msgs"
     if 0 < (config.max_bytes or 0) < state.bytes + _SMALL_BATCH_BYTES:
