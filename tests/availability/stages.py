@@ -370,13 +370,14 @@ class CelestiaStage:
         timeout_ms: int | None = None,
         namespace: Namespace = NAMESPACE,
         network: str | None = None,
+        key: SigningKey = PUBLISHER,
     ) -> CelestiaLayer:
         """Open the node's layer as another coordinator, with an archive of its own."""
         return CelestiaLayer(
             self.http,
             self.clock,
             Archive(self.directory / archive, layer="celestia"),
-            Publisher(PUBLISHER),
+            Publisher(key),
             rpc_url=self.running.url,
             namespace=namespace,
             token=token or mint_token(NODE_SECRET, "public", "read", "write"),
@@ -385,6 +386,15 @@ class CelestiaStage:
             poll_ms=10,
             network=network,
         )
+
+    def blob_of(self, data: bytes) -> dict[str, object]:
+        """A blob of the namespace, as a block lists it."""
+        return {
+            "namespace": NAMESPACE_TEXT,
+            "data": base64.b64encode(data).decode(),
+            "commitment": "",
+            "share_version": 0,
+        }
 
     def start_blocks(self) -> None:
         """Start making blocks."""

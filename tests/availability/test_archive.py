@@ -9,6 +9,7 @@ import pytest
 
 from weft.ledger.availability.archive import INDEX_NAME, Archive, Location
 from weft.ledger.availability.layer import commit_to
+from weft.ledger.availability.read_heights import Span
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
 from weft.runtime.closing import closing
 
@@ -123,16 +124,13 @@ def test_sent_blobs_are_remembered_until_settled(tmp_path: Path) -> None:
     run(tmp_path, later)
 
 
-async def test_adjacent_heights_join_covered_range(archive: Archive) -> None:
-    assert not (await archive.covered()).holds(1, 1)
-    await archive.cover(5, 9)
-    await archive.cover(10, 12)
-    await archive.cover(4, 4)
-    assert tuple(await archive.covered()) == (4, 12)
-    assert (await archive.covered()).holds(5, 12)
-    await archive.cover(20, 21)
-    assert tuple(await archive.covered()) == (20, 21), "heights that were never read count as covered"
-    assert not (await archive.covered()).holds(12, 20)
+async def test_adjacent_heights_join_and_gaps_stay(archive: Archive) -> None:
+    assert await archive.span_from(0, with_old=True) is None
+    for first, last in ((5, 9), (10, 12), (4, 4), (20, 21)):
+        await archive.cover(Span(first, last))
+    assert (await archive.span_from(0), await archive.span_from(13)) == ((4, 12), (20, 21))
+    await archive.cover(Span(11, 19))
+    assert await archive.span_from(0) == (4, 21)
 
 
 def test_invalid_index_is_not_overwritten(tmp_path: Path) -> None:

@@ -4,11 +4,11 @@ import asyncio
 import base64
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.availability.stages import (
-    NAMESPACE_TEXT,
     START,
     CelestiaStage,
     SteppedClock,
@@ -20,8 +20,8 @@ from tests.availability.stages import (
 from weft.ledger.availability.consistency import compare
 from weft.ledger.availability.layer import UNREAD, Commitment, Cursor, Layer, LayerHealth, commit_to
 from weft.ledger.availability.layers import RetryingLayer
-from weft.ledger.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE
 from weft.ledger.availability.layers.celestia.layer import network_of
+from weft.ledger.availability.layers.celestia.reading import CELESTIA_HEIGHTS_AT_ONCE, CELESTIA_REQUESTS_AT_ONCE
 from weft.ledger.journal.envelope import Kind, Publisher, unwrap, wrap
 from weft.model.availability import Role
 from weft.model.constants import REQUEST_MS_MAX
@@ -43,8 +43,7 @@ OTHER_PUBLISHER = SigningKey.from_secret(b"a stranger", Domain.PUBLISHER)
 
 async def post(stage: CelestiaStage, data: bytes, **other: object) -> int:
     """Put data into the namespace as another user."""
-    blob = {"namespace": NAMESPACE_TEXT, "data": base64.b64encode(data).decode(), "commitment": "", "share_version": 0}
-    return await stage.chain.submit([{**blob, **other}])
+    return await stage.chain.submit([stage.blob_of(data) | other])
 
 
 def test_blob_on_chain_is_signed(tmp_path: Path) -> None:
@@ -171,12 +170,12 @@ def test_long_lookup_continues_on_retry(tmp_path: Path, monkeypatch: pytest.Monk
 
     async def scenario(stage: CelestiaStage) -> None:
         stage.stop_blocks()
-        for _ in range(3 * CELESTIA_HEIGHTS_AT_ONCE):
+        for _ in range(3 * CELESTIA_HEIGHTS_AT_ONCE * CELESTIA_REQUESTS_AT_ONCE):
             stage.chain.produce()
         look_up, cover, read_on = stage.layer.get, stage.layer._archive.cover, []
 
-        async def cover_slowly(first: int, last: int) -> None:
-            await cover(first, last)
+        async def cover_slowly(*read: Any) -> None:
+            await cover(*read)
             clock.elapsed_ms += REQUEST_MS_MAX // 2
 
         async def get_recorded(commitment: Commitment) -> bytes:
@@ -184,7 +183,7 @@ def test_long_lookup_continues_on_retry(tmp_path: Path, monkeypatch: pytest.Monk
                 return await look_up(commitment)
             except LayerFailed as error:
                 if error.facts.get("reason") == UNREAD:
-                    read_on.append((await stage.layer._archive.covered()).last)
+                    read_on.append((await stage.layer._archive.span_from(0)).last)
                 raise
 
         monkeypatch.setattr(stage.layer, "get", get_recorded)
@@ -212,7 +211,7 @@ def test_blob_below_archived_range_is_found(tmp_path: Path) -> None:
         receipt = await other.put(b"a later one")
         assert other._archiving is not None
         await other._archiving
-        assert (await other._archive.covered()).first == receipt.height
+        assert (await other._archive.span_from(0)).first == receipt.height
         assert await other.get(commit_to(BLOB)) == BLOB
         await other.close()
 
@@ -297,6 +296,7 @@ def test_pruned_blob_without_archive_is_reported(tmp_path: Path) -> None:
     async def scenario(stage: CelestiaStage) -> None:
         receipt = await stage.layer.put(BLOB)
         await stage.layer.put(b"another")
+        await stage.wait_for_archive()
         await stage.prune_through(receipt.height)
         stage.archive_file("archive", receipt.commitment).unlink()
         with pytest.raises(BlobPruned) as pruned:

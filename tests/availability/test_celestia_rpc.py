@@ -24,6 +24,8 @@ from weft.runtime.interfaces import Answer
 BLOB = b"a batch"
 
 
+SEQUENCE = '"expected 6, got 7: incorrect account sequence"'
+NOT_FINAL = "transaction is not final and may still execute"
 REFUSED = f"broadcast tx error: hash {'AB' * 32} error: "
 """How celestia-app v9, in celestia-node v0.31.4, begins its messages about a refused transaction."""
 
@@ -46,7 +48,9 @@ REFUSED = f"broadcast tx error: hash {'AB' * 32} error: "
         (1, "account sequence mismatch, expected 1, got 0: incorrect account sequence", Meaning.NOTHING_HAPPENED),
         (1, "blob: over size limit", Meaning.REFUSED),
         (-32700, "request bigger than maximum 16777216 allowed", Meaning.REFUSED),
-        (1, "tx with hash AB was evicted from the mempool", Meaning.NOTHING_HAPPENED),
+        (1, "tx with hash AB was evicted from the mempool", Meaning.UNKNOWN),
+        (1, f"tx AB at sequence 7 left the mempool with code 32 and log {SEQUENCE}: {NOT_FINAL}", Meaning.UNKNOWN),
+        (1, "all getters failed: data not found\ncontext deadline exceeded", Meaning.NO_BLOCK),
         (1, "tx with hash AB was rejected by the node with execution code 11", Meaning.NOTHING_HAPPENED),
         (1, "header: given height is from the future: networkHeight: 1, requestedHeight: 2", Meaning.FUTURE),
         (1, "header: syncing in progress: localHeadHeight: 1, requestedHeight: 2", Meaning.NOTHING_HAPPENED),

@@ -20,7 +20,7 @@ from tests.availability.stages import (
 from weft.ledger.availability.layer import LayerHealth, commit_to
 from weft.ledger.availability.layers import RetryingLayer
 from weft.ledger.availability.layers.celestia import unavailability
-from weft.ledger.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE
+from weft.ledger.availability.layers.celestia.reading import CELESTIA_HEIGHTS_AT_ONCE
 from weft.model.errors import (
     LayerFailed,
     LayerRefused,
@@ -71,16 +71,16 @@ def test_interrupted_search_continues_on_retry(tmp_path: Path, monkeypatch: pyte
         for _ in range(10 * CELESTIA_HEIGHTS_AT_ONCE):
             stage.chain.produce()
         second = stage.new_layer("shared")
-        blobs, left = second._node.blobs, 0
+        occupied, left = second._node.occupied, 0
 
         async def read_limited(heights: Sequence[int], timeout_ms: int) -> Any:
             nonlocal left
             left -= 1
             if left < 0:
                 raise LayerFailed("there was no time left")
-            return await blobs(heights, timeout_ms)
+            return await occupied(heights, timeout_ms)
 
-        monkeypatch.setattr(second._node, "blobs", read_limited)
+        monkeypatch.setattr(second._node, "occupied", read_limited)
         stage.start_blocks()
         tries = 0
         while tries < 10:
@@ -161,7 +161,7 @@ def test_layer_is_healthy_after_failed_put_arrived(tmp_path: Path) -> None:
     run(tmp_path, scenario, timeout_ms=300)
 
 
-@pytest.mark.parametrize("fate", [Fate.WRONG_SEQUENCE, Fate.EVICTED, Fate.REJECTED])
+@pytest.mark.parametrize("fate", [Fate.WRONG_SEQUENCE, Fate.MEMPOOL_FULL, Fate.REJECTED])
 def test_rejected_submission_is_retried(tmp_path: Path, fate: Fate) -> None:
     async def scenario(stage: CelestiaStage) -> None:
         layer = RetryingLayer(stage.layer, SystemClock(), retry_count=3, retry_delay_ms=5, timeout_ms=5_000)
@@ -192,11 +192,21 @@ def test_unfunded_node_refuses_until_it_is_funded(tmp_path: Path, fate: Fate, me
     run(tmp_path, scenario, timeout_ms=60_000)
 
 
+def test_evicted_submission_that_lands_is_not_paid_twice(tmp_path: Path) -> None:
+    async def scenario(stage: CelestiaStage) -> None:
+        layer = RetryingLayer(stage.layer, SystemClock(), retry_count=3, retry_delay_ms=1, timeout_ms=5_000)
+        stage.chain.fates.append(Fate.EVICTED)
+        await layer.put(BLOB)
+        assert stage.node.calls["blob.Submit"] == 1
+
+    run(tmp_path, scenario)
+
+
 def test_retries_are_limited(tmp_path: Path) -> None:
     async def scenario(stage: CelestiaStage) -> None:
         layer = RetryingLayer(stage.layer, SystemClock(), retry_count=3, retry_delay_ms=1, timeout_ms=5_000)
-        stage.chain.fates.extend([Fate.EVICTED] * 5)
-        with pytest.raises(LayerFailed, match="evicted") as failure:
+        stage.chain.fates.extend([Fate.REJECTED] * 5)
+        with pytest.raises(LayerFailed, match="rejected") as failure:
             await layer.put(BLOB)
         assert not isinstance(failure.value, LayerUnknown)
         assert stage.node.calls["blob.Submit"] == 4

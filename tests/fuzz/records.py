@@ -113,6 +113,7 @@ def _of_celestia() -> list[Parser]:
         parser("height", lambda node: node.submit([], None, _TIMEOUT_MS), reply(result=7)),
         parser("blob", lambda node: node.get(1, mark, _TIMEOUT_MS), reply(result=blob)),
         parser("blobs", lambda node: node.blobs([1, 2], _TIMEOUT_MS), [reply(result=[blob, signed]), missing]),
+        parser("shares", lambda node: node.occupied([1], _TIMEOUT_MS), [reply(result=[{"shares": ["AA=="]}])]),
         parser("head", lambda node: node.head(_TIMEOUT_MS), reply(result={"header": {"height": "7", "chain_id": "a"}})),
         parser("sync state", lambda node: node.sync_state(_TIMEOUT_MS), reply(result={"height": 1, "to_height": 2})),
         parser(

@@ -209,7 +209,8 @@ def begin(**location: str | None) -> None:
     """Start a new, empty log; any existing log is kept, but no longer used. Stop the coordinator first.
 
     A coordinator without a journal restores the log from its data availability layers. This command starts a new
-    cluster instead. The old journal is renamed, and the old log stays in the layers.
+    cluster instead. The old journal is renamed, and the old log stays in the layers. Run it before a new
+    cluster's first start on Celestia, with the same DA_ variables, to skip the search of a week of blocks.
     """
     _run_offline(["--begin-log"], location)
 

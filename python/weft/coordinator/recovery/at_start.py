@@ -30,10 +30,10 @@ from weft.coordinator.recovery.catch_up import PrunedBetween, catch_up
 from weft.coordinator.recovery.offline_commands import advise_lost_secret, choose_log
 from weft.coordinator.recovery.rebuild import Restored, restore_from_layers, throttled, throttled_progress
 from weft.coordinator.recovery.replaced_journal import finish_exchange_if_any
-from weft.ledger.availability.catalogue import Survey, survey_layers
+from weft.ledger.availability.catalogue import Survey, format_search, survey_layers
 from weft.ledger.availability.layer import Layer
 from weft.ledger.availability.layers import MemoryLayer
-from weft.ledger.availability.log_assembly import Target, rebuild_from_layers
+from weft.ledger.availability.log_assembly import OnProgress, Target, rebuild_from_layers
 from weft.ledger.availability.log_comparison import LogComparison, format_differing
 from weft.ledger.core.snapshot import describe
 from weft.ledger.journal import MemoryJournal, SharedJournal, open_journal
@@ -52,6 +52,7 @@ LAYERS_AWAITED_MS_MAX: Final = 10_000
 
 _TRY_AGAIN_S: Final = 0.5
 _DECIDE: Final = "to start a new log anyway, run this once: weft ledger begin"
+_SKIP: Final = "if the cluster is new, stop this process and skip the search with: weft ledger begin"
 
 
 async def recover_log(
@@ -78,7 +79,7 @@ async def recover_log(
         return
     if not await _is_missing(settings, shared):
         if shared is not None:
-            await _fetch_snapshot(shared, lasting, snapshots, key)
+            await _fetch_snapshot(shared, lasting, snapshots, key, _log_progress(clock, log))
         await _complete(settings, shared, lasting, snapshots, key, clock, log)
         return
     names = ", ".join(layer.name for layer in lasting)
@@ -100,7 +101,7 @@ async def recover_log(
                 path=settings.journal.shown,
             )
         return
-    report = throttled_progress(lambda line: log.info("restoring the log", progress=line), clock.monotonic_ms)
+    report = _log_progress(clock, log)
     try:
         restored = await restore_from_layers(
             lasting, settings.journal, settings.data_dir, snapshots, key, report, cluster_id=cluster_id
@@ -134,7 +135,7 @@ def _refuse_forgotten_journal(settings: CoordinatorSettings) -> None:
 
 
 async def _fetch_snapshot(
-    journal: SharedJournal, layers: Sequence[Layer], snapshots: SnapshotFolder, key: SigningKey
+    journal: SharedJournal, layers: Sequence[Layer], snapshots: SnapshotFolder, key: SigningKey, report: OnProgress
 ) -> None:
     """Get a snapshot from the layers if another coordinator has rebuilt the journal from one, as after a rotation."""
     before = await journal.oldest() - 1
@@ -142,7 +143,7 @@ async def _fetch_snapshot(
         return
     target, (first,) = Target(), await journal.read(Position(before), 1)
     cluster_id, tail = first.batch.cluster_id, await journal.tail()
-    await rebuild_from_layers(layers, (key.public,), target, lambda _: None, cluster_id=cluster_id, until=tail)
+    await rebuild_from_layers(layers, (key.public,), target, report, cluster_id=cluster_id, until=tail)
     snapshots.open()
     await asyncio.to_thread(lambda: snapshots.write(describe(target.state, target.answered)))
 
@@ -182,7 +183,7 @@ async def _complete(
             raise
         reason = error.message
         damage = error
-    report = throttled_progress(lambda line: log.info("restoring the log", progress=line), clock.monotonic_ms)
+    report = _log_progress(clock, log)
     try:
         restored = await restore_from_layers(
             layers, settings.journal, settings.data_dir, snapshots, key, report, acknowledged=noted
@@ -194,6 +195,10 @@ async def _complete(
             f"{reason}. It cannot be restored from the layers automatically: {error.message}", **damage.facts
         ) from error
     _tell(log, f"the log was restored from the layers, and the old journal is kept: {reason}", restored)
+
+
+def _log_progress(clock: Clock, log: Log) -> OnProgress:
+    return throttled_progress(lambda line: log.info("restoring the log", progress=line), clock.monotonic_ms)
 
 
 def _tell(log: Log, what: str, restored: Restored) -> None:
@@ -213,18 +218,18 @@ async def _survey(layers: Sequence[Layer], publisher: PublicKey, clock: Clock, l
     until_ms = clock.monotonic_ms() + LAYERS_AWAITED_MS_MAX
     say = throttled(log.info, clock.monotonic_ms)
 
-    def looked(name: str, count: int) -> None:
+    def looked(name: str, count: int, heights_left: int) -> None:
         nonlocal until_ms
         until_ms = clock.monotonic_ms() + LAYERS_AWAITED_MS_MAX
-        say("searching a layer for this cluster's log", layer=name, blobs=count)
+        progress = format_search(count, heights_left)
+        say("searching a layer for this cluster's log", layer=name, progress=progress, otherwise=_SKIP)
 
-    while True:
-        try:
-            return await survey_layers(layers, publisher, looked)
-        except LayerFailed as error:
-            if isinstance(error, LayerRefused) or clock.monotonic_ms() >= until_ms:
-                raise JournalFailed(
-                    "there is no local log, and a layer that may hold this cluster's log cannot be read: "
-                    f"{error.message}. Restart when it is readable; {_DECIDE}"
-                ) from error
+    async def pause_after(error: LayerFailed) -> None:
+        if isinstance(error, LayerRefused) or clock.monotonic_ms() >= until_ms:
+            raise JournalFailed(
+                "there is no local log, and a layer that may hold this cluster's log cannot be read: "
+                f"{error.message}. Restart when it is readable; {_DECIDE}"
+            ) from error
         await asyncio.sleep(_TRY_AGAIN_S)
+
+    return await survey_layers(layers, publisher, looked, pause_after)

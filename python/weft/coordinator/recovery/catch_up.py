@@ -17,7 +17,7 @@ from collections.abc import Sequence
 
 from weft.config import CoordinatorSettings
 from weft.coordinator.recovery.rebuild import throttled
-from weft.ledger.availability.catalogue import Looked
+from weft.ledger.availability.catalogue import Looked, format_search
 from weft.ledger.availability.layer import Cursor, Layer
 from weft.ledger.availability.log_comparison import Branch, LogComparison, later_branch, read_cursor, write_cursors
 from weft.ledger.availability.notes import Notes
@@ -106,7 +106,8 @@ async def _read_layers(
     """Read every layer that answers; returns how far."""
     read: list[tuple[Layer, Cursor]] = []
     looked: Looked = throttled(
-        lambda name, count: log.info("comparing the journal with a layer", layer=name, blobs=count), clock.monotonic_ms
+        lambda name, *far: log.info("comparing the journal with a layer", layer=name, progress=format_search(*far)),
+        clock.monotonic_ms,
     )
     for layer in layers:
         try:

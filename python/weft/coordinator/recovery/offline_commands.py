@@ -3,13 +3,13 @@
 An operator decides on each of these. What a coordinator restores by itself is in `weft.coordinator.recovery.at_start`.
 """
 
+import asyncio
 import os
+import shutil
 import socket
 import sys
-import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
-from pathlib import Path
 
 from weft.config import CoordinatorSettings
 from weft.config.layers import read_layer_settings
@@ -24,6 +24,7 @@ from weft.coordinator.recovery.rebuild import (
     replay_journal,
     restore_from_journal,
     restore_from_layers,
+    throttled,
     throttled_progress,
     with_end,
 )
@@ -32,8 +33,8 @@ from weft.coordinator.recovery.salvage import salvage_journal
 from weft.coordinator.writer.journal_backend import JournalBackend
 from weft.coordinator.writer.leader_election import Pulse
 from weft.coordinator.writer.writer import Writer
-from weft.ledger.availability.catalogue import FoundLog, Looked, Survey, survey_layers
-from weft.ledger.availability.layer import Layer
+from weft.ledger.availability.catalogue import FoundLog, Looked, Survey, format_search, survey_layers
+from weft.ledger.availability.layer import Layer, ordered
 from weft.ledger.availability.layers import MemoryLayer
 from weft.ledger.availability.layers_from_settings import choose_layers, open_layers
 from weft.ledger.availability.log_assembly import OnProgress, Target
@@ -46,7 +47,7 @@ from weft.ledger.journal.snapshot_store import SnapshotFolder
 from weft.ledger.publisher_key import LostPublisherKey, PublisherKey
 from weft.model.availability import Role
 from weft.model.digest_encoding import Digest, canonical_bytes
-from weft.model.errors import InvalidField, JournalFailed, JournalLocked, Misconfigured
+from weft.model.errors import InvalidField, JournalFailed, JournalLocked, LayerFailed, Misconfigured
 from weft.model.ids import ClusterId, Position
 from weft.model.signing_keys import parse_public_key
 from weft.runtime.closing import closing
@@ -285,20 +286,39 @@ class OfflineLedger:
     def _show_progress(self) -> Iterator[_Shown]:
         """Draw a bar with rates on a terminal; elsewhere print a line every second."""
         if not sys.stderr.isatty():
-            yield throttled_progress(_say, self._clock.monotonic_ms), lambda _layer, _blobs: None
+            now_ms = self._clock.monotonic_ms
+            looked: Looked = throttled(lambda layer, *far: _say(f"searching {layer}: {format_search(*far)}"), now_ms)
+            yield throttled_progress(_say, now_ms), looked
             return
         # A coordinator that serves need not load this.
         from weft.runtime.progress import count_bar
 
         with count_bar() as count:
+            heights: dict[str, int] = {}
+
+            def show_search(layer: str, blobs: int, left: int) -> None:
+                total = heights.setdefault(layer, left)
+                count(f"searching {layer}", max(0, total - left) if total else blobs, total)
+
             yield (
                 lambda progress: count(f"batches from {progress.source}", progress.position, progress.end),
-                lambda layer, blobs: count(f"searching {layer}", blobs, 0),
+                show_search,
             )
 
     async def _found(self, journal: Journal) -> None:
-        """Write the first batch of a new log."""
-        await self._backend(self._authenticated(journal)).open(f"{socket.gethostname()}:{os.getpid()}")
+        """Write the first batch of a new log, and note that no earlier block of a chain has a part of it."""
+        backend, writer = self._backend(self._authenticated(journal)), f"{socket.gethostname()}:{os.getpid()}"
+        async with self._open_layers() as layers:
+            chain, height = ordered(layers[Role.PRIMARY]) if Role.PRIMARY in layers else None, 0
+            try:
+                # Asked first, because another coordinator may ship the batch from a shared journal at once.
+                height = 0 if chain is None else await chain.next_height()
+            except LayerFailed as error:
+                _say(f"warning: {error.message}")
+                _say("the coordinator will read all of its blocks; to skip them, run this again when it responds")
+            await backend.open(writer)
+            if chain is not None and height and (ledger := backend.writer.state.ledger) is not None:
+                await chain.note_origin(ledger.cluster_id, height)
 
     def _authenticated(self, journal: Journal) -> AuthenticatedJournal:
         return AuthenticatedJournal(journal, lambda: self._settings.keyring, is_shared=self._settings.journal.is_shared)
@@ -316,14 +336,18 @@ class OfflineLedger:
     @asynccontextmanager
     async def _open_layers(self, key: PublisherKey | None = None) -> AsyncIterator[Mapping[Role, Layer]]:
         settings, key, directory = read_layer_settings(self._env), key or self._key, self._settings.data_dir
+        if key is not self._key:
+            # This disk's archive is only for its own secret's blobs. The other stays until a rebuild has succeeded.
+            directory /= f"archive-{key.public.hex()[:16]}"
         async with AsyncExitStack() as stack:
             if key is not self._key:
-                # This disk's archive is only for its own secret's blobs.
-                directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="archive-", dir=directory)))
+                directory.mkdir(mode=0o700, exist_ok=True)
             layers = open_layers(settings, self._clock, self._random, key, directory)
             for layer in layers.values():
                 stack.push_async_callback(layer.close)
             yield layers
+        if key is not self._key:
+            await asyncio.to_thread(shutil.rmtree, directory)
 
 
 def _say(line: str) -> None:

@@ -2,7 +2,7 @@
 
     DIR/blobs/ab/ab12…    the bytes, in a file named by their commitment; complete or not there at all
     DIR/place             the identity of the layer; each layer has its own archive
-    DIR/index.sqlite      positions of blobs, blobs sent but not yet seen to arrive, and the heights read
+    DIR/index.sqlite      positions of blobs, blobs sent but not yet seen to arrive, and `read_heights`
 
 A blob's file is synced and renamed, and its folder synced, before the index mentions it. Reading a changed or lost file
 raises `BlobDamaged` or `BlobMissing`. If the index is lost, the files remain, and reading the layer again restores
@@ -14,9 +14,11 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
+from weft.ledger.availability import read_heights
 from weft.ledger.availability.layer import Commitment, commit_to
+from weft.ledger.availability.read_heights import Origin, Others, Span
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
 from weft.runtime.durable_sqlite import opening
 from weft.runtime.files import replace_file, replacing, sync_directory
@@ -49,17 +51,6 @@ class Location(NamedTuple):
     ordinal: int
     commitment: Commitment
     mark: bytes
-
-
-class Covered(NamedTuple):
-    """The heights that were read without a gap; none if `last` is below `first`."""
-
-    first: int
-    last: int
-
-    def holds(self, first: int, last: int) -> bool:
-        """Whether all of these heights were read."""
-        return first > last or (self.first <= first and last <= self.last)
 
 
 def archive_of(identity: str, root: Path, apart: str) -> Path:
@@ -105,16 +96,17 @@ class Archive:
         return await self._run(lambda: self._read(commitment))
 
     async def note(self, locations: Sequence[Location]) -> None:
-        """Record the positions of blobs. They then no longer count as only sent."""
-        rows = [(location.height, location.ordinal, location.mark, location.commitment) for location in locations]
-        await self._change(
-            ("INSERT OR REPLACE INTO places VALUES (?, ?, ?, ?)", rows),
-            ("DELETE FROM sent WHERE mark = ?", [(location.mark,) for location in locations]),
-        )
+        """Record the heights of submitted blobs. An ordinal that was read from the block stays."""
+        await self._transact(lambda: self._place(locations, "IGNORE"))
 
     async def forget(self, location: Location) -> None:
-        """Remove a position, because the network was restarted from scratch. The blob itself is kept."""
-        await self._change(("DELETE FROM places WHERE height = ? AND mark = ?", [(location.height, location.mark)]))
+        """Remove a position at which the node no longer has a blob. The blob is kept, and the height is unread."""
+
+        def forget() -> None:
+            self._index.execute("DELETE FROM places WHERE height = ? AND mark = ?", (location.height, location.mark))
+            read_heights.remove(self._index, location.height)
+
+        await self._transact(forget)
 
     async def location_of(self, commitment: Commitment, *, is_last: bool = False) -> Location | None:
         """The first position of a blob, or its last one, if any."""
@@ -151,18 +143,47 @@ class Archive:
         """Remove blobs that certainly did not arrive from the list of sent ones."""
         await self._change(("DELETE FROM sent WHERE mark = ?", [(mark,) for mark in marks]))
 
-    async def covered(self) -> Covered:
-        """The heights that were read without a gap."""
-        ((first, last),) = await self._ask("SELECT first, last FROM covered")
-        return Covered(int(first), int(last))
+    async def span_from(self, height: int, *, with_old: bool = False) -> Span | None:
+        """The first run of read heights that ends at or after a height. `with_old` includes an earlier version's."""
+        return await self._run(lambda: read_heights.span_from(self._index, height, with_old=with_old))
 
-    async def cover(self, first: int, last: int) -> None:
-        """Record heights as read. They extend the earlier range, or replace it if there is a gap between."""
-        known = await self.covered()
-        joins = known.last >= known.first and first <= known.last + 1 and last >= known.first - 1
-        begin, end = (min(first, known.first), max(last, known.last)) if joins else (first, last)
-        if (begin, end) != known:
-            await self._change(("UPDATE covered SET first = ?, last = ?", [(begin, end)]))
+    async def cover(
+        self, span: Span, locations: Sequence[Location] = (), others: Sequence[Others] = (), reader: bytes = b""
+    ) -> None:
+        """Record heights as read, with all that the key `reader` found there. The blobs must have been kept."""
+
+        def cover() -> None:
+            # Of two copies in one block, the first decides the order.
+            self._place(locations[::-1], "REPLACE")
+            read_heights.add(self._index, span, others, reader)
+
+        await self._transact(cover)
+
+    async def occupied(self, span: Span, count_max: int) -> list[int]:
+        """The first of these heights that have blobs of any publisher."""
+        rows = await self._ask(
+            "SELECT height FROM places WHERE height BETWEEN ? AND ? "
+            "UNION SELECT height FROM others WHERE height BETWEEN ? AND ? ORDER BY height LIMIT ?",
+            *span,
+            *span,
+            count_max,
+        )
+        return [int(height) for (height,) in rows]
+
+    async def others(self, span: Span) -> list[Others]:
+        """The blobs of other publishers at these heights."""
+        return await self._run(lambda: read_heights.others_in(self._index, span))
+
+    async def origin(self) -> Origin:
+        """Where the log that was begun on this disk starts."""
+        return await self._run(lambda: read_heights.origin(self._index))
+
+    async def note_origin(self, origin: Origin) -> None:
+        await self._change(("UPDATE source SET cluster = ?, origin = ?", [origin]))
+
+    async def drop_outdated(self, chain_id: str, held: Span, reader: bytes) -> None:
+        """Have heights read again that were read from another chain, or with another key."""
+        await self._transact(lambda: read_heights.drop_outdated(self._index, chain_id, held, reader))
 
     async def close(self) -> None:
         """Finish running work and close the index."""
@@ -191,6 +212,7 @@ class Archive:
                         layer=self._layer,
                         path=str(path),
                     )
+                index.executescript(read_heights.TABLES)
         except (OSError, sqlite3.Error) as error:
             raise LayerFailed(f"cannot open {path}: {error}", layer=self._layer, path=str(path)) from error
         return index
@@ -241,12 +263,24 @@ class Archive:
         """Carry out all these statements, each for its rows, or none."""
 
         def change() -> None:
+            for statement, rows in changes:
+                self._index.executemany(statement, rows)
+
+        await self._transact(change)
+
+    async def _transact(self, work: Callable[[], None]) -> None:
+        def transact() -> None:
             with self._index:
                 self._index.execute("BEGIN IMMEDIATE")
-                for statement, rows in changes:
-                    self._index.executemany(statement, rows)
+                work()
 
-        await self._run(change)
+        await self._run(transact)
+
+    def _place(self, locations: Sequence[Location], on_conflict: Literal["IGNORE", "REPLACE"]) -> None:
+        """Record the positions of blobs. They then no longer count as only sent."""
+        rows = [(location.height, location.ordinal, location.mark, location.commitment) for location in locations]
+        self._index.executemany(f"INSERT OR {on_conflict} INTO places VALUES (?, ?, ?, ?)", rows)  # noqa: S608
+        self._index.executemany("DELETE FROM sent WHERE mark = ?", [(location.mark,) for location in locations])
 
     async def _ask(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
         return await self._run(lambda: self._index.execute(statement, values).fetchall())

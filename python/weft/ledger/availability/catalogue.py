@@ -5,7 +5,7 @@ catalogue checks their signatures and joins the parts. The start, a rebuild, the
 the primary all read layers through it. It keeps nothing but unfinished parts, so its memory does not grow with the log.
 """
 
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
@@ -14,17 +14,17 @@ import msgspec
 from msgspec.structs import replace
 
 from weft.ledger.availability.blob_parts import PartAssembler, digest_of_part
-from weft.ledger.availability.layer import START, Commitment, Cursor, Kept, Layer, read_through
+from weft.ledger.availability.layer import START, Commitment, Cursor, Kept, Layer, ordered, read_through
 from weft.ledger.journal.envelope import Envelope, Kind, unwrap
 from weft.ledger.journal.snapshot_store import digest_of_whole
 from weft.model.batch import SealedBatch, unseal
 from weft.model.digest_encoding import Digest, log_digest
-from weft.model.errors import BlobForeign, JournalDamaged, LaterVersion
+from weft.model.errors import BlobForeign, JournalDamaged, LaterVersion, LayerFailed
 from weft.model.ids import ClusterId, Position
 from weft.model.signing_keys import PublicKey
 
-Looked = Callable[[str, int], None]
-"""Called with a layer's name and the number of blobs read so far."""
+Looked = Callable[[str, int, int], None]
+"""Called with a layer's name, the number of blobs read so far, and the blocks that are left if it is a chain."""
 Blobs = Sequence[tuple[Layer, Commitment]]
 FOREIGN_KEYS_MAX: Final = 4
 """Keys of other publishers that an error lists. Anyone can post under any number of keys."""
@@ -64,10 +64,15 @@ class Catalogue:
         """Blobs that a layer lists and cannot return undamaged."""
         self.cursor = START
         """Where to go on reading the last layer."""
+        self.heights_left = 0
 
     async def read(self, layer: Layer, after: Cursor = START) -> AsyncIterator[list[Entry]]:
         """Read a layer to its end, and yield the entries of each scan. Raises `LayerFailed`."""
+        self.cursor = after
+        if after == START and self._cluster_id is not None and (chain := ordered(layer)) is not None:
+            after = await chain.origin_of(self._cluster_id)
         async for scan in read_through(layer, after):
+            self.heights_left = scan.heights_left
             self.blob_count += len(scan.kept)
             self.foreign_count += scan.foreign_count
             self._note_foreign(scan.foreign_keys)
@@ -77,7 +82,7 @@ class Catalogue:
             yield [entry for kept in scan.kept if (entry := self.enter(layer, kept))]
             self.cursor = scan.after
             if self._looked is not None:
-                self._looked(layer.name, self.blob_count)
+                self._looked(layer.name, self.blob_count, scan.heights_left)
 
     def enter(self, layer: Layer, kept: Kept) -> Entry | None:
         """The entry that a blob is or completes, if any."""
@@ -126,20 +131,45 @@ class Survey(NamedTuple):
     foreign_keys: Sequence[str] = ()
 
 
-async def survey_layers(layers: Sequence[Layer], publisher: PublicKey, looked: Looked) -> Survey:
-    """List the clusters whose logs are in layers. There are several if a new one began after a disk was lost."""
+async def survey_layers(
+    layers: Sequence[Layer],
+    publisher: PublicKey,
+    looked: Looked,
+    pause_after: Callable[[LayerFailed], Awaitable[None]] | None = None,
+) -> Survey:
+    """List the clusters whose logs are in layers. There are several if a new one began after a disk was lost.
+
+    If a read fails and `pause_after` returns, the search goes on where it was.
+    """
     catalogue, found = Catalogue((publisher,), looked=looked), dict[ClusterId, FoundLog]()
     for layer in layers:
-        async for entries in catalogue.read(layer):
-            for entry in entries:
-                log = found.setdefault(entry.envelope.cluster_id, FoundLog(cluster_id=entry.envelope.cluster_id))
-                log.blobs += len(entry.blobs)
-                if entry.position > log.last:
-                    log.last = entry.position
-                    # A rebuild reports what is wrong with a batch.
-                    with suppress(JournalDamaged, LaterVersion):
-                        log.written_at_ms = entry.unseal().batch.at_ms if entry.is_batch else log.written_at_ms
+        catalogue.cursor = START
+        while True:
+            try:
+                async for entries in catalogue.read(layer, catalogue.cursor):
+                    for entry in entries:
+                        _count(entry, found)
+                break
+            except LayerFailed as error:
+                if pause_after is None:
+                    raise
+                await pause_after(error)
     return Survey(sorted(found.values(), key=lambda log: -log.last), catalogue.foreign_count, catalogue.foreign_keys)
+
+
+def _count(entry: Entry, found: dict[ClusterId, FoundLog]) -> None:
+    log = found.setdefault(entry.envelope.cluster_id, FoundLog(cluster_id=entry.envelope.cluster_id))
+    log.blobs += len(entry.blobs)
+    if entry.position > log.last:
+        log.last = entry.position
+        # A rebuild reports what is wrong with a batch.
+        with suppress(JournalDamaged, LaterVersion):
+            log.written_at_ms = entry.unseal().batch.at_ms if entry.is_batch else log.written_at_ms
+
+
+def format_search(blob_count: int, heights_left: int) -> str:
+    """How far a search of a layer is."""
+    return f"{blob_count} blobs read" + (f", {heights_left} blocks to go" if heights_left else "")
 
 
 def format_time(at_ms: int) -> str:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, NewType, Protocol
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.digest_encoding import sha3_hex
 from weft.model.errors import BlobDamaged, BlobPruned, BlobTooLarge, LayerFailed, LayerRefused
+from weft.model.ids import ClusterId
 
 LAYER_PROBE_MS_MAX: Final = 2_000
 """Less than half the default interval between two checks of a layer."""
@@ -63,7 +64,7 @@ class Scan(NamedTuple):
 
     A part may be empty without being the end. `damaged` names listed blobs that the layer cannot return undamaged, so
     that the reader can look in another layer. `foreign_count` is the number of blobs by other publishers, and
-    `foreign_keys` are the keys that they name, in hex.
+    `foreign_keys` are the keys that they name, in hex. `heights_left` are the blocks of a chain that follow this part.
     """
 
     kept: Sequence[Kept]
@@ -72,6 +73,7 @@ class Scan(NamedTuple):
     damaged: Sequence[Commitment] = ()
     foreign_count: int = 0
     foreign_keys: Sequence[str] = ()
+    heights_left: int = 0
 
 
 class LayerHealth(StrEnum):
@@ -132,6 +134,15 @@ class OrderedLayer(Layer, Protocol):
 
     async def cursor_before(self, commitment: Commitment) -> Cursor:
         """A cursor shortly before the first copy of a blob; `START` if its place is not known."""
+
+    async def next_height(self) -> int:
+        """The lowest height at which a blob that is put from now on can be."""
+
+    async def note_origin(self, cluster_id: ClusterId, height: int) -> None:
+        """Record on this disk that a new log has no blob below a height."""
+
+    async def origin_of(self, cluster_id: ClusterId) -> Cursor:
+        """A cursor before all blobs of a log; `START` if its origin is not known."""
 
 
 async def read_blob(layer: Layer, commitment: Commitment) -> bytes:

@@ -58,10 +58,12 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     blobs: int = 0
     passed_over: int = 0
     end: Position = Position(0)
+    heights_left: int = 0
 
     def __str__(self) -> str:
         looked_at = f", {self.blobs} blobs read, {self.passed_over} ignored" if self.blobs else ""
-        return f"{self.source}: position {self.position}, {self.events} events{looked_at}"
+        left = f", {self.heights_left} blocks to go" if self.heights_left else ""
+        return f"{self.source}: position {self.position}, {self.events} events{looked_at}{left}"
 
 
 class Target:
@@ -240,6 +242,7 @@ class _Assembly:
                         events=marks.sequence,
                         blobs=catalogue.blob_count,
                         passed_over=catalogue.passed_over,
+                        heights_left=catalogue.heights_left,
                     )
                 )
         await self.finish(", ".join(layer.name for layer in layers))

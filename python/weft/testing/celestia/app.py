@@ -18,6 +18,7 @@ from weft.testing.celestia.chain import ChainDouble
 from weft.testing.celestia.methods import METHODS, NodeError, Permission, WrongRequest
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
+_BLOCK_READS: Final = frozenset({"blob.Get", "blob.GetAll", "share.GetNamespaceData"})
 _PARSE_ERROR: Final = -32700
 _INVALID_REQUEST: Final = -32600
 _METHOD_NOT_FOUND: Final = -32601
@@ -39,11 +40,13 @@ class NodeDouble:
 
     With `secret` None no token is needed, as with `--rpc.skip-auth`. `latency_ms` delays each answer. `status` answers
     everything with this status (429 or 503) and plain text. With `is_syncing` the node is behind the network.
+    `height_ms` is the time that it takes to read a block; the calls of one request take it one after the other.
     """
 
     def __init__(self, chain: ChainDouble, secret: bytes | None, *, connections_max: int = 500) -> None:
         self.chain = chain
         self.latency_ms = 0
+        self.height_ms = 0
         self.status: int | None = None
         self.is_syncing = False
         self.calls: Counter[str] = Counter()
@@ -124,6 +127,8 @@ class NodeDouble:
             short = name.partition(".")[2]
             said = f"missing permission to invoke '{short}' (need '{method.permission.value}')"
             return 200, _error(number, 1, said)
+        if self.height_ms and name in _BLOCK_READS:
+            await asyncio.sleep(self.height_ms / 1_000)
         try:
             return 200, {"jsonrpc": "2.0", "result": await method.answer(self, params), "id": number}
         except NodeError as error:

@@ -24,6 +24,7 @@ class Fate(Enum):
     """The node answers with a timeout, and no block ever includes it."""
     WRONG_SEQUENCE = auto()
     EVICTED = auto()
+    """The node answers that its mempool dropped the transaction. Another mempool has it, for the block after next."""
     REJECTED = auto()
     NO_ACCOUNT = auto()
     """The node's account has never received anything."""
@@ -54,6 +55,8 @@ class ChainDouble:
         self.fates: deque[Fate] = deque()
         self.lost: list[list[Blob]] = []
         """Accepted blobs that are in no block."""
+        self.missing: set[int] = set()
+        """Heights of which the node has the header, but not the block."""
         self._blobs: dict[int, list[Blob]] = {}
         self._mempool: list[Transaction] = []
         self._file: TextIO | None = None

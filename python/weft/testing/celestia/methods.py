@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple, Protocol
 
-from weft.ledger.availability.layers.celestia.commitment import share_commitment
+from weft.ledger.availability.layers.celestia.commitment import SHARE_BYTES, share_commitment
 from weft.model.celestia_namespace import NAMESPACE_BYTES, Namespace, parse_namespace
 from weft.model.errors import InvalidField
 from weft.testing.celestia.chain import Blob, ChainDouble, Fate
@@ -21,6 +21,8 @@ _NO_BLOBS: Final = "(param: *[]*blob.Blob)"
 _TIMED_OUT: Final = "context deadline exceeded"
 _HASH: Final = "AB" * 32
 _NOT_FOUND: Final = "blob: not found"
+_SHARE: Final = base64.b64encode(bytes(SHARE_BYTES)).decode()
+_NOT_FINAL: Final = "transaction is not final and may still execute"
 
 
 class NodeAttributes(Protocol):
@@ -86,7 +88,8 @@ async def submit(node: NodeAttributes, params: list[Any]) -> int:
         case Fate.WRONG_SEQUENCE:
             raise _not_taken("account sequence mismatch, expected 7, got 6: incorrect account sequence", 32)
         case Fate.EVICTED:
-            raise NodeError(f"eviction poll timeout: transaction {_HASH} was evicted ")
+            node.chain.submit(taken, delay=1)
+            raise NodeError(f"eviction poll timeout: transaction {_HASH} was evicted: {_NOT_FINAL}")
         case Fate.REJECTED:
             raise NodeError(
                 f"tx with hash {_HASH} was rejected by the node with execution code: 11 and log: out of gas in "
@@ -109,18 +112,27 @@ async def submit(node: NodeAttributes, params: list[Any]) -> int:
 async def get(node: NodeAttributes, params: list[Any]) -> Blob:
     """blob.Get: returns one blob by its commitment."""
     height, namespace, commitment = params
-    _check_height(node, height)
-    for ordinal, blob in enumerate(node.chain.blobs(height)):
+    for ordinal, blob in enumerate(_held(node, height)):
         if blob["namespace"] == namespace and blob["commitment"] == commitment:
             return {**blob, "index": ordinal}
     raise NodeError(_NOT_FOUND)
 
 
 async def get_all(node: NodeAttributes, params: list[Any]) -> list[Blob] | None:
-    """blob.GetAll: returns every blob of some namespaces at a height, null when there is none."""
+    """blob.GetAll: every blob of some namespaces at a height; null if there is none, or the block is missing."""
     height, namespaces = params
-    _check_height(node, height)
-    return [blob for blob in node.chain.blobs(height) if blob["namespace"] in namespaces] or None
+    return [blob for blob in _held(node, height) if blob["namespace"] in namespaces] or None
+
+
+async def namespace_data(node: NodeAttributes, params: list[Any]) -> list[dict[str, Any]]:
+    """share.GetNamespaceData: the rows that may contain a namespace. Here a row has one blank share for each blob."""
+    height, namespace = params
+    blobs = _held(node, height)
+    if height in node.chain.missing:
+        raise NodeError("all getters failed: data not found")
+    shares = [_SHARE for blob in blobs if blob["namespace"] == namespace]
+    # A row without shares proves that the namespace is absent.
+    return [{"shares": shares or None, "proof": {}}] if blobs else []
 
 
 async def included(node: NodeAttributes, params: list[Any]) -> bool:
@@ -188,6 +200,7 @@ METHODS: Final[dict[str, Method]] = {
     "blob.GetAll": Method(Permission.READ, 2, get_all),
     "blob.Included": Method(Permission.READ, 4, included),
     "blob.Subscribe": Method(Permission.READ, 1, subscribe, is_subscription=True),
+    "share.GetNamespaceData": Method(Permission.READ, 2, namespace_data),
     "header.NetworkHead": Method(Permission.READ, 0, head),
     "header.LocalHead": Method(Permission.READ, 0, head),
     "header.Tail": Method(Permission.READ, 0, tail),
@@ -235,6 +248,12 @@ def _taken(blob: Any) -> Blob:
         "commitment": computed,
         "index": -1,
     }
+
+
+def _held(node: NodeAttributes, height: Any) -> list[Blob]:
+    """The blobs at a height. The blob module does not tell a missing block from an empty one."""
+    _check_height(node, height)
+    return [] if height in node.chain.missing else node.chain.blobs(height)
 
 
 def _check_height(node: NodeAttributes, height: Any) -> None:

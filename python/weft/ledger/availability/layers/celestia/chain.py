@@ -1,25 +1,25 @@
-"""Reads the chain height by height, separates this cluster's blobs from others, and archives them.
+"""Lists this cluster's blobs height by height, from the archive, which `reading` fills from the node as needed.
 
 Nodes prune old blocks and refuse to return them. The archive keeps every blob of this cluster that was read, and
-records which heights were read without a gap. So a later reader learns that something may be missing, instead of
-skipping it.
+records which heights were read. So a later reader learns that something may be missing, instead of skipping it.
 """
 
 from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import suppress
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from weft.ledger.availability.archive import Archive, Location
-from weft.ledger.availability.layer import Commitment, commit_to
+from weft.ledger.availability.layer import Commitment
 from weft.ledger.availability.layers.celestia.deadline import Deadline
-from weft.ledger.availability.layers.celestia.node import CelestiaNode, ChainBlob
-from weft.ledger.availability.layers.celestia.node_errors import CallFailed, Meaning
+from weft.ledger.availability.layers.celestia.node import CelestiaNode
+from weft.ledger.availability.layers.celestia.node_errors import LAYER, CallFailed, Meaning, failure
+from weft.ledger.availability.layers.celestia.reading import BlockReader
+from weft.ledger.availability.read_heights import Others, Span
 from weft.ledger.journal.envelope import Publisher
-from weft.model.errors import BlobDamaged, BlobForeign, BlobMissing, BlobPruned, LayerFailed, LayerRefused
+from weft.model.errors import BlobDamaged, BlobForeign, BlobMissing
+from weft.runtime.interfaces import Clock
 
-CELESTIA_HEIGHTS_AT_ONCE: Final = 16
-"""Heights read in one request. A week has several thousand blocks."""
-
-LAYER: Final = "celestia"
 _LOCATIONS_MAX: Final = 1 << 20
 """More than sixteen blocks can contain; used as the limit of a query."""
 
@@ -47,11 +47,17 @@ class Height(NamedTuple):
 class Chain:
     """One namespace of the chain, accessed through one node."""
 
-    def __init__(self, node: CelestiaNode, archive: Archive, publisher: Publisher, poll_ms: int) -> None:
+    def __init__(self, node: CelestiaNode, archive: Archive, publisher: Publisher, clock: Clock, poll_ms: int) -> None:
         self._node = node
-        self._poll_ms = poll_ms
         self._archive = archive
         self._publisher = publisher
+        self.reader = BlockReader(node, archive, publisher, clock, poll_ms)
+
+    async def held(self, deadline: Deadline) -> Span:
+        """The node's lowest and highest block. Ask before reading: it drops what the archive knows of another chain."""
+        held = Span(await self.tail(deadline), await self.head(deadline))
+        await self._archive.drop_outdated(self._node.chain_id or "", held, self._publisher.public)
+        return held
 
     async def head(self, deadline: Deadline) -> int:
         """The highest block."""
@@ -69,30 +75,20 @@ class Chain:
                 return 1
             raise failure(error) from error
 
-    async def walk(self, first: int, last: int, deadline: Deadline, *, completes: bool = True) -> AsyncIterator[Height]:
-        """Yield these heights in order. Their blobs are archived, with their positions, before they are returned.
+    async def walk(
+        self, first: int, last: int, deadline: Deadline, *, completes: bool = True
+    ) -> AsyncIterator[tuple[Sequence[Height], int]]:
+        """Yield the heights that have blobs, in order and in parts. Each part comes with the height at which it ends.
 
-        Blobs that the node no longer returns come from the archive if `completes`; otherwise they count as damaged.
+        With `completes`, blobs come from the archive. Otherwise those that the node does not return count as damaged.
         """
         while first <= last:
-            count = min(CELESTIA_HEIGHTS_AT_ONCE, last - first + 1)
-            heights = range(first, first + count)
-            listed = await self._read(heights, deadline)
-            known = await self._archive.locations(first, 0, first + count, _LOCATIONS_MAX)
-            read = [
-                await self._complete(
-                    self._sort(height, blobs), [one for one in known if one.height == height], completes=completes
-                )
-                for height, blobs in zip(heights, listed, strict=True)
-            ]
-            ours = [found for height in read for found in height.found]
-            await self._archive.keep([(found.location.commitment, found.blob) for found in ours])
-            if ours:
-                await self._archive.note([found.location for found in ours])
-            await self._archive.cover(first, first + count - 1)
-            for height in read:
-                yield height
-            first += count
+            reached, count_max = await self.reader.read_on(first, last, deadline), self.reader.heights_at_once
+            heights = await self._archive.occupied(Span(first, reached), count_max)
+            if len(heights) == count_max:
+                reached = heights[-1]
+            yield await self._load(heights, deadline, completes=completes) if heights else (), reached
+            first = reached + 1
 
     async def look_for(self, marks: Collection[bytes], first: int, deadline: Deadline) -> dict[bytes, int]:
         """Find the heights of blobs, by their share commitments, from a height to the head. Leaves out missing ones.
@@ -100,13 +96,14 @@ class Chain:
         Pruned heights are skipped: a blob sent so long ago was found then, or never arrived.
         """
         heights: dict[bytes, int] = {}
-        first, last = max(first, await self.tail(deadline)), await self.head(deadline)
-        async for height in self.walk(first, last, deadline):
-            for found in height.found:
-                if found.location.mark in marks:
-                    heights.setdefault(found.location.mark, height.height)
-            if len(heights) == len(marks):
-                break
+        tail, head = await self.held(deadline)
+        first = max(first, tail)
+        while first <= head and len(heights) < len(marks):
+            reached = await self.reader.read_on(first, head, deadline)
+            for location in await self._archive.locations(first, 0, reached + 1, _LOCATIONS_MAX):
+                if location.mark in marks:
+                    heights.setdefault(location.mark, location.height)
+            first = reached + 1
         return heights
 
     async def get(self, location: Location, deadline: Deadline) -> bytes:
@@ -124,67 +121,27 @@ class Chain:
                 commitment=location.commitment,
             ) from error
 
-    async def _read(self, heights: Sequence[int], deadline: Deadline) -> list[list[ChainBlob]]:
-        """The node's blobs at these heights. Waits for a height that the node has not reached yet."""
-        while True:
-            try:
-                return await self._node.blobs(heights, deadline.check())
-            except CallFailed as error:
-                if error.meaning is Meaning.FUTURE and deadline.left_ms > self._poll_ms:
-                    await deadline.pause(self._poll_ms)
-                    continue
-                if len(heights) > 1 and error.meaning is Meaning.UNKNOWN and deadline.left_ms > 0:
-                    # Together they may exceed the size limit of an answer.
-                    half = len(heights) // 2
-                    return [*await self._read(heights[:half], deadline), *await self._read(heights[half:], deadline)]
-                if error.meaning is Meaning.PRUNED:
-                    # The height was pruned during the read. The next read starts later, and reports what is missing.
-                    raise LayerFailed(f"{error}, while it was being read; try again", layer=LAYER) from error
-                raise failure(error) from error
+    async def _load(self, heights: Sequence[int], deadline: Deadline, *, completes: bool) -> list[Height]:
+        """The content of heights that were read."""
+        locations = await self._archive.locations(heights[0], 0, heights[-1] + 1, _LOCATIONS_MAX)
+        blobs = await self._archived(locations) if completes else {}
+        if lacking := [location for location in locations if location not in blobs]:
+            returned = await self.reader.read_again(sorted({location.height for location in lacking}), deadline)
+            blobs |= await self._archived([one for one in lacking if (one.height, one.mark) in returned])
+        ours = {height: list(group) for height, group in groupby(locations, lambda location: location.height)}
+        others = {one.height: one for one in await self._archive.others(Span(heights[0], heights[-1]))}
+        loaded: list[Height] = []
+        for height in heights:
+            here, foreign = ours.get(height, []), others.get(height, Others(height, 0, ()))
+            found = [Found(location, blobs[location]) for location in here if location in blobs]
+            damaged = [location.commitment for location in here if location not in blobs]
+            loaded.append(Height(height, found, damaged, foreign.blob_count, foreign.keys))
+        return loaded
 
-    async def _complete(self, height: Height, known: Sequence[Location], *, completes: bool) -> Height:
-        """Add blobs that were seen here earlier and that the node no longer returns, from the archive."""
-        marks = {found.location.mark for found in height.found}
-        found, damaged = list(height.found), list(height.damaged)
-        for location in known:
-            if location.mark in marks:
-                continue
-            if not completes:
-                damaged.append(location.commitment)
-                continue
-            try:
-                found.append(Found(location, await self._archive.read(location.commitment)))
-            except BlobMissing, BlobDamaged:
-                damaged.append(location.commitment)
-        found.sort(key=lambda one: one.location.ordinal)
-        return height._replace(found=found, damaged=damaged)
-
-    def _sort(self, height: int, blobs: Sequence[ChainBlob]) -> Height:
-        """Select this cluster's blobs. One that names its publisher without a valid signature is ignored."""
-        found: list[Found] = []
-        keys: list[str] = []
-        for one in blobs:
-            if one.mark is None:
-                continue
-            try:
-                blob = self._publisher.inner(one.data)
-            except BlobForeign as error:
-                keys += [str(key)] if (key := error.facts.get("publisher")) else []
-                continue
-            found.append(Found(Location(height, one.ordinal, commit_to(blob), one.mark), blob))
-        return Height(height, found, (), len(blobs) - len(found), keys)
-
-
-def failure(error: CallFailed, location: Location | None = None) -> LayerFailed:
-    """The layer's error for a failed read."""
-    commitment: Commitment | None = location.commitment if location is not None else None
-    match error.meaning:
-        case Meaning.REFUSED:
-            return LayerRefused(str(error), layer=LAYER)
-        case Meaning.PRUNED:
-            height = location.height if location is not None else None
-            return BlobPruned(f"{error}; the archive may have it", layer=LAYER, height=height, commitment=commitment)
-        case Meaning.NOT_FOUND:
-            return BlobMissing(str(error), layer=LAYER, commitment=commitment)
-        case _:
-            return LayerFailed(str(error), layer=LAYER)
+    async def _archived(self, locations: Sequence[Location]) -> dict[Location, bytes]:
+        """The blobs that the archive has undamaged."""
+        blobs: dict[Location, bytes] = {}
+        for location in locations:
+            with suppress(BlobMissing, BlobDamaged):
+                blobs[location] = await self._archive.read(location.commitment)
+        return blobs

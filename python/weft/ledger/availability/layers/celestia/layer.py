@@ -4,8 +4,8 @@
 
 If the answer to a submission is lost, `submitting` searches for the blob before it sends it again. Anyone may publish
 in the namespace; blobs without this cluster's signature are counted and skipped. The node is not trusted: a blob's two
-commitments, the chain's and ours, are computed from its bytes. Pruned blobs are read from the archive. If a pruned
-height was never archived, `BlobPruned` names it, so gaps are never skipped silently.
+commitments, the chain's and ours, are computed from its bytes. Scans and pruned blobs come from the archive. If a
+pruned height was never archived, `BlobPruned` names it, so gaps are never skipped silently.
 
 A cursor is the next position to read, `height:ordinal`.
 """
@@ -34,28 +34,30 @@ from weft.ledger.availability.layer import (
     commit_to,
     whole_number,
 )
-from weft.ledger.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE, LAYER, Chain, failure
+from weft.ledger.availability.layers.celestia.chain import Chain
 from weft.ledger.availability.layers.celestia.deadline import Deadline
 from weft.ledger.availability.layers.celestia.node import CelestiaNode
-from weft.ledger.availability.layers.celestia.node_errors import CallFailed
+from weft.ledger.availability.layers.celestia.node_errors import LAYER, CallFailed, failure
 from weft.ledger.availability.layers.celestia.rpc import Rpc
 from weft.ledger.availability.layers.celestia.submitting import CELESTIA_GROUP_BLOBS_MAX, Submitter
 from weft.ledger.availability.layers.celestia.unavailability import FailedPuts
 from weft.ledger.availability.layers.concurrent_fetches import end_all
+from weft.ledger.availability.read_heights import Origin
 from weft.ledger.availability.wrapped_layer import WrappedLayer
 from weft.ledger.journal.envelope import Publisher
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
 from weft.model.celestia_namespace import Namespace
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import BlobDamaged, BlobMissing, BlobPruned, BlobTooLarge, Closed, LayerFailed, LayerRefused
+from weft.model.ids import ClusterId
 from weft.runtime.interfaces import Clock, Http
 
 CELESTIA_POLL_MS: Final = 500
 """How often a node is asked for a new block: five times per block."""
 CELESTIA_SLOW_MS: Final = 1_000
 """A node that takes longer to return the head of its chain is degraded."""
-CELESTIA_SCAN_HEIGHTS_MAX: Final = 1_024
-"""Heights read in one scan, which has a deadline."""
+CELESTIA_SCAN_MS: Final = 5_000
+"""After this time a scan returns what it has, so that its caller can show progress."""
 
 _log: Final = logging.getLogger(__name__)
 
@@ -94,7 +96,7 @@ class CelestiaLayer:
         self._network = network
         self._mismatch: str | None = None
         self._node = CelestiaNode(Rpc(http, rpc_url, token, auth_header), namespace)
-        self._chain = Chain(self._node, archive, publisher, poll_ms)
+        self._chain = Chain(self._node, archive, publisher, clock, poll_ms)
         self._submitter = Submitter(self._node, self._chain, archive, self._deadline, poll_ms, gas_price)
         self._failed = FailedPuts(clock)
         self._retry: asyncio.Task[None] | None = None
@@ -135,6 +137,22 @@ class CelestiaLayer:
         """The beginning of the block in which the archive has first seen a blob."""
         location = await self._archive.location_of(commitment)
         return START if location is None else _format(location.height, 0)
+
+    async def next_height(self) -> int:
+        """The lowest height at which a blob that is put from now on can be."""
+        return (await self._chain.held(self._deadline())).last + 1
+
+    async def note_origin(self, cluster_id: ClusterId, height: int) -> None:
+        """Record that a new log has no blob below a height."""
+        await self._archive.note_origin(Origin(cluster_id, height))
+
+    async def origin_of(self, cluster_id: ClusterId) -> Cursor:
+        """Where a log that was begun on this disk starts, while the node has that block; otherwise `START`."""
+        if (await self._archive.origin()).cluster_id != cluster_id:
+            return START
+        tail, _ = await self._chain.held(self._deadline())
+        origin = await self._archive.origin()
+        return _format(origin.height, 0) if origin.height > tail else START
 
     def without_archive(self) -> Layer:
         """The blobs that the node has now, without the archive."""
@@ -182,25 +200,12 @@ class CelestiaLayer:
         deadline = self._deadline()
         height, ordinal = _parse(after)
         count_max = min(count_max, LAYER_SCAN_BLOBS_MAX)
-        tail, head = await self._chain.tail(deadline), await self._chain.head(deadline)
+        tail, head = await self._chain.held(deadline)
         if height < tail:
-            covered = await self._archive.covered()
-            if after and not covered.holds(height, tail - 1):
-                first = max(height, covered.last + 1) if covered.first <= height else height
-                raise BlobPruned(
-                    f"the node has pruned everything below {tail}, and the blocks from {first} onward were never read "
-                    "by this archive; rebuild from a snapshot or from another layer",
-                    layer=self.name,
-                    height=first,
-                    after=_format(tail, 0),
-                )
-            is_holed = not after and covered.first <= covered.last < tail - 1
-            end = covered.last + 1 if is_holed else tail
+            end = await self._end_of_archived(height, tail, is_start=not after)
             stretch = await self._from_archive(height, ordinal, end, count_max)
-            if not stretch.is_end:
-                return stretch
-            if is_holed:
-                # What was archived comes first; the next scan reports the gap.
+            if not stretch.is_end or end < tail:
+                # What was archived comes first; the next scan reports a gap.
                 return stretch._replace(is_end=False)
             if stretch.kept or stretch.damaged or head < tail:
                 return stretch._replace(is_end=head < tail)
@@ -211,7 +216,7 @@ class CelestiaLayer:
         """Like `scan`, from what the node has now. Blobs that were there and are not returned count as damaged."""
         deadline = self._deadline()
         height, ordinal = _parse(after)
-        tail, head = await self._chain.tail(deadline), await self._chain.head(deadline)
+        tail, head = await self._chain.held(deadline)
         if height < tail:
             height, ordinal = tail, 0
         count_max = min(count_max, LAYER_SCAN_BLOBS_MAX)
@@ -302,15 +307,14 @@ class CelestiaLayer:
         return True
 
     async def _read_new(self, deadline: Deadline) -> None:
-        """Read new blocks, so that every blob of this cluster has its position in the archive."""
-        tail, head = await self._chain.tail(deadline), await self._chain.head(deadline)
-        covered = await self._archive.covered()
-        first = covered.last + 1 if covered.holds(tail, tail) else tail
+        """Read new blocks, so that every blob since the log's origin has its position in the archive."""
+        tail, head = await self._chain.held(deadline)
+        first = max(tail, (await self._archive.origin()).height)
         read_to = first - 1
         try:
-            async for height in self._chain.walk(first, head, deadline):
-                read_to = height.height
+            while read_to < head:
                 deadline.check()
+                read_to = await self._chain.reader.read_on(read_to + 1, head, deadline, with_old=True)
         except LayerFailed as error:
             if read_to < first or deadline.left_ms > 0:
                 raise
@@ -333,15 +337,36 @@ class CelestiaLayer:
 
     async def _archive_blocks(self) -> None:
         try:
-            while (covered := await self._archive.covered()).last < self._archive_to:
-                # A new archive starts at its first put; a scan from the beginning reads earlier blocks.
-                first = covered.last + 1 if covered.last >= covered.first else self._archive_to
-                last = min(self._archive_to, first + CELESTIA_SCAN_HEIGHTS_MAX - 1)
-                async for _ in self._chain.walk(first, last, self._deadline()):
-                    pass
+            # A new archive starts at its first put; a scan from the beginning reads earlier blocks.
+            first, span = self._archive_to, await self._archive.span_from(0, with_old=True)
+            tail, _ = await self._chain.held(self._deadline())
+            first = max(tail, (await self._archive.origin()).height, first if span is None else min(first, span.first))
+            while first <= self._archive_to:
+                first = await self._chain.reader.read_on(first, self._archive_to, self._deadline(), with_old=True) + 1
         except LayerFailed:
             # The next put continues from here.
             return
+
+    async def _end_of_archived(self, height: int, tail: int, *, is_start: bool) -> int:
+        """The first height from a pruned one on for which the archive cannot answer. Raises `BlobPruned` for a gap."""
+        span = await self._archive.span_from(height, with_old=True)
+        if span is not None and (is_start or span.first <= height):
+            return min(span.last + 1, tail)
+        if is_start:
+            return tail
+        end = tail if span is None else min(span.first, tail)
+        # A blob that was put from here is archived even if its block was never read.
+        if put := await self._archive.locations(height, 0, end, 1):
+            end = put[0].height
+        if end == height:
+            return height + 1
+        raise BlobPruned(
+            f"the node has pruned everything below {tail}, and the blocks from {height} to {end - 1} were never read "
+            "by this archive; rebuild from a snapshot or from another layer",
+            layer=self.name,
+            height=height,
+            after=_format(end, 0),
+        )
 
     async def _from_archive(self, height: int, ordinal: int, tail: int, count_max: int) -> Scan:
         locations = await self._archive.locations(height, ordinal, tail, count_max)
@@ -359,27 +384,30 @@ class CelestiaLayer:
     async def _from_chain(
         self, height: int, ordinal: int, head: int, count_max: int, deadline: Deadline, *, completes: bool = True
     ) -> Scan:
-        last = min(head, height + CELESTIA_SCAN_HEIGHTS_MAX - 1)
         kept: list[Kept] = []
         damaged: list[Commitment] = []
         foreign_count, keys = 0, list[str]()
-        async for read in self._chain.walk(height, last, deadline, completes=completes):
-            if read.height > height or ordinal == 0:
-                foreign_count += read.foreign_count
-                keys += read.foreign_keys
-                damaged += read.damaged
-            for found in read.found:
-                if read.height == height and found.location.ordinal < ordinal:
-                    continue
-                if len(kept) == count_max:
-                    return Scan(kept, _format(read.height, found.location.ordinal), False, damaged, foreign_count, keys)
-                kept.append(Kept(found.location.commitment, read.height, found.blob))
-            is_request_over = (read.height - height + 1) % CELESTIA_HEIGHTS_AT_ONCE == 0
-            if is_request_over and read.height < last and deadline.left_ms < self._timeout_ms / 2:
-                # After a timeout, the reader of a slow node would begin at the same height again and again.
-                return Scan(kept, _format(read.height + 1, 0), False, damaged, foreign_count, keys)
-        after = _format(last + 1, 0) if last >= height else _format(height, ordinal)
-        return Scan(kept, after, last >= head, damaged, foreign_count, keys)
+
+        def part_before(height: int, ordinal: int) -> Scan:
+            left = max(0, head - height + 1)
+            return Scan(kept, _format(height, ordinal), left == 0, damaged, foreign_count, keys, left)
+
+        enough_ms = min(CELESTIA_SCAN_MS, self._timeout_ms // 2)
+        async for heights, reached in self._chain.walk(height, head, deadline, completes=completes):
+            for read in heights:
+                if read.height > height or ordinal == 0:
+                    foreign_count += read.foreign_count
+                    keys += read.foreign_keys
+                    damaged += read.damaged
+                for found in read.found:
+                    if read.height == height and found.location.ordinal < ordinal:
+                        continue
+                    if len(kept) == count_max:
+                        return part_before(read.height, found.location.ordinal)
+                    kept.append(Kept(found.location.commitment, read.height, found.blob))
+            if reached == head or self._timeout_ms - deadline.left_ms >= enough_ms:
+                return part_before(reached + 1, 0)
+        return part_before(height, ordinal)
 
 
 class ChainOnly(WrappedLayer):

@@ -76,8 +76,13 @@ class CelestiaNode:
             raise CallFailed(Meaning.NOT_FOUND, f"blob.Get: the node returned wrong bytes at height {height}")
         return blob.data
 
+    async def occupied(self, heights: Sequence[int], timeout_ms: int) -> list[bool | None]:
+        """Whether the namespace has data at each of these heights; None where the node lacks the block."""
+        params = [[height, self._namespace_text] for height in heights]
+        return [_has_shares(value) for value in await self._rpc.call_each("share.GetNamespaceData", params, timeout_ms)]
+
     async def blobs(self, heights: Sequence[int], timeout_ms: int) -> list[list[ChainBlob]]:
-        """All blobs of the namespace at each of these heights, from all publishers."""
+        """All blobs of the namespace at each of these heights. A node also answers "none" for a block that it lacks."""
         params = [[height, [self._namespace_text]] for height in heights]
         results = await self._rpc.call_each("blob.GetAll", params, timeout_ms)
         lists: list[list[Any]] = []
@@ -135,6 +140,16 @@ class CelestiaNode:
             # A later share version, or an empty blob; ours are neither, so it is from another publisher.
             return ChainBlob(ordinal, data, None)
         return ChainBlob(ordinal, data, share_commitment(self._namespace, data, share_version=version, signer=signer))
+
+
+def _has_shares(rows: Any) -> bool | None:
+    if isinstance(rows, CallFailed):
+        if rows.meaning is Meaning.NO_BLOCK:
+            return None
+        raise rows
+    if not isinstance(rows, list | None) or not all(isinstance(row, dict) and "shares" in row for row in rows or ()):
+        raise CallFailed(Meaning.UNKNOWN, "share.GetNamespaceData returned no rows")
+    return any(row["shares"] for row in rows or ())
 
 
 def _header_height(value: Any, method: str) -> int:

@@ -10,8 +10,12 @@ from enum import Enum, auto
 from types import MappingProxyType
 from typing import Any, Final
 
+from weft.ledger.availability.archive import Location
+from weft.ledger.availability.layer import Commitment
+from weft.model.errors import BlobMissing, BlobPruned, LayerFailed, LayerRefused
 from weft.runtime.interfaces import Answer
 
+LAYER: Final = "celestia"
 _SENTENCE_LENGTH_MAX: Final = 300
 
 
@@ -25,6 +29,8 @@ class Meaning(Enum):
     REFUSED = auto()
     """A retry would give the same answer."""
     NOT_FOUND = auto()
+    NO_BLOCK = auto()
+    """The node has the header, but neither it nor its peers gave the block."""
     PRUNED = auto()
     """The node has deleted data this old."""
     FUTURE = auto()
@@ -32,13 +38,16 @@ class Meaning(Enum):
 
 
 MEANINGS: Final[tuple[tuple[str, Meaning], ...]] = (
+    ("data not found", Meaning.NO_BLOCK),
+    ("may still execute", Meaning.UNKNOWN),
     ("timed out waiting for tx to be included", Meaning.UNKNOWN),
     ("tx already in mempool", Meaning.UNKNOWN),
     ("context deadline", Meaning.UNKNOWN),
     ("context canceled", Meaning.UNKNOWN),
     ("account for signer", Meaning.REFUSED),
     ("incorrect account sequence", Meaning.NOTHING_HAPPENED),
-    ("was evicted", Meaning.NOTHING_HAPPENED),
+    # The mempools of other nodes may still have it.
+    ("was evicted", Meaning.UNKNOWN),
     ("was rejected by the node with execution code", Meaning.NOTHING_HAPPENED),
     ("estimated gas price exceeds max gas price", Meaning.NOTHING_HAPPENED),
     ("blob: over size limit", Meaning.REFUSED),
@@ -120,6 +129,21 @@ def failure_of(method: str, reply: dict[str, Any]) -> CallFailed:
         half = _SENTENCE_LENGTH_MAX // 2
         sentence = f"{sentence[:half]} … {sentence[-half:]}"
     return CallFailed(meaning, f"{method}: {sentence}{remedy}")
+
+
+def failure(error: CallFailed, location: Location | None = None) -> LayerFailed:
+    """The layer's error for a failed read."""
+    commitment: Commitment | None = location.commitment if location is not None else None
+    match error.meaning:
+        case Meaning.REFUSED:
+            return LayerRefused(str(error), layer=LAYER)
+        case Meaning.PRUNED:
+            height = location.height if location is not None else None
+            return BlobPruned(f"{error}; the archive may have it", layer=LAYER, height=height, commitment=commitment)
+        case Meaning.NOT_FOUND:
+            return BlobMissing(str(error), layer=LAYER, commitment=commitment)
+        case _:
+            return LayerFailed(str(error), layer=LAYER)
 
 
 def failure_by_status(method: str, answer: Answer) -> CallFailed:

@@ -16,10 +16,10 @@ from typing import Final
 
 from weft.ledger.availability.archive import Archive, Location
 from weft.ledger.availability.layer import Commitment
-from weft.ledger.availability.layers.celestia.chain import LAYER, Chain
+from weft.ledger.availability.layers.celestia.chain import Chain
 from weft.ledger.availability.layers.celestia.deadline import Deadline
 from weft.ledger.availability.layers.celestia.node import CelestiaNode
-from weft.ledger.availability.layers.celestia.node_errors import CallFailed, Meaning
+from weft.ledger.availability.layers.celestia.node_errors import LAYER, CallFailed, Meaning
 from weft.model.constants import MIB
 from weft.model.errors import BlobTooLarge, Closed, LayerFailed, LayerRefused, LayerUnknown, WeftError
 from weft.runtime.waiting import shielded
@@ -207,11 +207,6 @@ class Submitter:
         heights: dict[bytes, int] = {}
         while True:
             head = await self._chain.head(deadline)
-            # Blobs at heights already read have a position and would not be found again. So an attempt that ran out of
-            # time is continued, not repeated.
-            covered = await self._archive.covered()
-            if covered.first <= first <= covered.last <= head:
-                first = covered.last + 1
             heights |= await self._chain.look_for(sent.keys(), first, deadline)
             if len(heights) == len(sent) or head >= settled_at:
                 break
