@@ -78,8 +78,12 @@ class Chain(Outage):
     def inflict(self, fault):
         kind, _, which = fault.partition("-")
         if kind in ("ahead", "behind"):
-            seconds = self.rng.choice((90, 600, 3_600, 86_400)) * (1 if kind == "ahead" else -1)
-            self.shift_clocks(self.rng.sample(self.chain.members, 1 if which == "one" else 4), seconds)
+            # The lenders keep their clocks, and rightly refuse all grants if no member's is within an hour.
+            seconds = self.rng.choice((90, 1_800) if fault == "behind-all" else (90, 1_800, 86_400))
+            victims = self.rng.sample(self.chain.members, 4)
+            if which == "one":
+                victims = [self.rng.choice((victims[0], self.chain.writer()))]
+            self.shift_clocks(victims, seconds if kind == "ahead" else -seconds)
         else:
             self.fail_member(kind, self.chain.members[int(which)])
 

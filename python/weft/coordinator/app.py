@@ -12,6 +12,7 @@ from weft import __version__
 from weft.api.routes import ROUTES
 from weft.api.server import CrossOriginGuard, Gate, Handler, Service, build_app
 from weft.api.server.asgi import ASGIApp
+from weft.coordinator.chain.agreed_clock import AgreedClock
 from weft.coordinator.chain.backend import ChainBackend, ChainPorts
 from weft.coordinator.chain.member import Member
 from weft.coordinator.chain.requests import format_secret
@@ -121,6 +122,8 @@ class Coordinator:
         """
         self.keys = keys
         self._storage, self._options, self._limits = storage, options, options.limits
+        agreed = AgreedClock(clock)
+        clock = clock if storage.chain is None else agreed
         self._clock, self._random, self._log = clock, random, log
         self._journal = AuthenticatedJournal(
             storage.journal, lambda: keys.keyring, is_shared=storage.shared is not None
@@ -143,7 +146,7 @@ class Coordinator:
         if storage.chain is None:
             self.backend, self._election = self._use_journal()
         else:
-            self.backend, self.member = self._join_chain(storage.chain)
+            self.backend, self.member = self._join_chain(storage.chain, agreed)
             self._election = self.member
         self.coordinators = CoordinatorHandlers(self.writer, clock, options.address)
         self._follow_nodes()
@@ -205,7 +208,7 @@ class Coordinator:
             lease_ms=self._limits.term_lease_ms,
         )
 
-    def _join_chain(self, ports: ChainPorts) -> tuple[ChainBackend, Member]:
+    def _join_chain(self, ports: ChainPorts, clock: AgreedClock) -> tuple[ChainBackend, Member]:
         """The same for a member of a chain."""
         backend = ChainBackend(
             self.writer,
@@ -219,7 +222,7 @@ class Coordinator:
         return backend, Member(
             ports,
             backend,
-            self._clock,
+            clock,
             self._log,
             self.metrics,
             token=lambda: http_token(self.keys.keyring.current),

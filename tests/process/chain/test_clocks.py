@@ -1,9 +1,13 @@
 """Members whose clocks are wrong, or are corrected."""
 
+import sys
+
 import pytest
 
+from harness.processes import Service, environment
 from harness.waiting import wait_until
 from tests.process.chain.conftest import register, weft
+from weft import connect
 
 pytestmark = pytest.mark.long
 
@@ -46,3 +50,16 @@ def test_member_with_a_wrong_clock_keeps_running_and_is_named(chain, seconds, di
     other.kill()
     register(writer, "needs-its-vote")
     assert wrong.cometbft_pid() == engine
+
+
+def test_writer_with_a_slow_clock_issues_valid_grants(chain, tmp_path):
+    chain.start()
+    writer = chain.writer()
+    env = {"WEFT_SECRET": chain.secret, "WEFT_ENCRYPTION": "off", "WEFT_COORDINATOR": writer.url}
+    node = (sys.executable, "-m", "weft.agent", "--lend", "16MiB")
+    with Service("lender", node, environment(WEFT_DATA_DIR=str(tmp_path / "lender"), **env), " lending ") as lender:
+        lender.start()
+        assert writer.ask("/chain").json()["failures_left"] == 1
+        writer.shift_clock(-86_400)
+        with connect(writer.url, secret=chain.secret) as cluster:
+            assert cluster.array("numbers", data=[1, 2, 3])[:].sum() == 6

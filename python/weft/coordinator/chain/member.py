@@ -7,16 +7,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from weft.api.chain import ChainStatus, ComplaintBody, MemberState, complaint_message
+from weft.coordinator.chain.agreed_clock import AgreedClock
 from weft.coordinator.chain.application import ChainApplication
 from weft.coordinator.chain.backend import ChainBackend, ChainPorts
 from weft.coordinator.chain.standing import judge_members
 from weft.coordinator.chain.writer_watch import WriterWatch
 from weft.model.signing_keys import Domain, verify
-from weft.runtime.interfaces import Clock
 from weft.runtime.telemetry import Log, Metrics
 
 _SURVEY_S: Final = 2.0
 """How often the writer asks all members, for the overview and the metrics."""
+_FOLLOWER_SURVEY_MS: Final = 60_000
+"""A follower needs only their clocks."""
 
 
 class Member:
@@ -26,7 +28,7 @@ class Member:
         self,
         ports: ChainPorts,
         backend: ChainBackend,
-        clock: Clock,
+        clock: AgreedClock,
         log: Log,
         metrics: Metrics,
         *,
@@ -37,9 +39,9 @@ class Member:
     ) -> None:
         """`on_begun` is called when this member has become the writer, `on_followed` periodically while it follows."""
         self.application = ChainApplication(
-            ports.chain, backend, ports.cached.journal, ports.cache, clock, log, metrics
+            ports.chain, backend, ports.cached.journal, ports.cache, clock.own, log, metrics
         )
-        self.watch = WriterWatch(ports, backend, self.application.suspects, clock, token, lease_ms)
+        self.watch = WriterWatch(ports, backend, self.application.suspects, clock.own, token, lease_ms)
         self.backend = backend
         self._ports, self._clock, self._log = ports, clock, log
         self._status: ChainStatus | None = None
@@ -111,15 +113,18 @@ class Member:
             return state and replace(state, now_ms=state.now_ms - (self._clock.monotonic_ms() - began_ms))
 
         states = await asyncio.gather(*map(ask, range(len(self._ports.chain.members))))
-        self._status = judge_members(self._ports.chain, self.backend.marks, states, own, int(self._term()))
-        return self._status
+        status = judge_members(self._ports.chain, self.backend.marks, states, own, int(self._term()))
+        if sum(state is not None for state in states) >= self._ports.chain.quorum:
+            self._clock.agree(own.now_ms - (status.members[own.member].clock_ahead_ms or 0), began_ms)
+        self._status = status if self.backend.writer.is_leader else None
+        return status
 
     async def _survey(self) -> None:
+        due_ms = 0
         while True:
-            if self.backend.writer.is_leader:
+            if self.backend.writer.is_leader or not self._clock.is_confirmed or self._clock.monotonic_ms() >= due_ms:
                 await self.describe()
-            else:
-                self._status = None
+                due_ms = self._clock.monotonic_ms() + _FOLLOWER_SURVEY_MS
             await asyncio.sleep(_SURVEY_S)
 
     def _on_block(self) -> None:
@@ -129,6 +134,7 @@ class Member:
             self._log.info("term begun", term=self.backend.writer.term)
             self._on_begun()
         elif was_writer and not self._was_writer:
+            self._status = None
             self._on_followed()
 
     async def _await_writer(self) -> None:
