@@ -2,8 +2,10 @@
  *
  * By default it has the ABI (7) and the restrictions of Google's TCPX plugin. It takes only page-aligned GPU memory,
  * reports no sizes, scatters what it receives over a bounce buffer, and overwrites that in `irecvConsumed`.
+ * Its first `accept` starts work that uses the listener until an `accept` returns a connection or an error.
  * With DIRECT it resembles aws-ofi-nccl (ABI 8): it also takes host memory, a receive into GPU memory is visible only
- * after `iflush`, and a receive from a dead peer stays pending.
+ * after `iflush`, and a receive from a dead peer stays pending. Closing a connection with pending requests breaks
+ * all connections and listeners that its thread has made.
  *
  * Every call that achieves something is a step. `strict_arm` makes one step fail, hang, or signal the process.
  */
@@ -43,14 +45,14 @@ struct properties {
     float latency;
     int connections_max, receives_max, device_type, device_version;
 };
-struct handle { struct sockaddr_in address; int attempts; struct handle *self; };
+struct handle { struct sockaddr_in address; int attempts, has_ended; struct handle *self; };
 struct registration { struct connection *connection; char *base; size_t size; int kind; };
 /* A receive collects its size and its payload in `frame`. */
 struct request { struct connection *connection; char *data, *frame; uint32_t size; size_t moved; int kind; };
 struct connection {
-    int socket, sends, registrations;
+    int socket, sends, registrations, is_accepting, has_accepted;
     pthread_t thread;
-    unsigned seed;
+    unsigned seed, endpoint;
     uint64_t posted, done, consumed, description;
     struct request requests[REQUESTS], flush;
     struct description unpack;
@@ -59,7 +61,9 @@ struct connection {
 static void (*logger)(int, unsigned long, const char *, int, const char *, ...);
 static char *(*dma)(uint64_t);
 static int (*has_context)(void), (*allocate)(uint64_t *, size_t), (*release)(uint64_t);
-static atomic_int open_objects, tests, countdown = -1, armed, fired, hangs;
+static atomic_int open_objects, tests, countdown = -1, armed, fired, hangs, holds_accepts, holds_steps;
+/* Numbers this thread's libfabric endpoint. */
+static _Thread_local unsigned endpoint;
 
 /* The step after `skipped` more takes the action. A damaged delivery counts only deliveries. */
 void strict_arm(int skipped, int action) {
@@ -71,9 +75,13 @@ void strict_arm(int skipped, int action) {
 /* Ends a hang, and returns whether the action was taken. */
 int strict_disarm(void) {
     countdown = -1;
-    hangs = 0;
+    hangs = holds_accepts = holds_steps = 0;
     return fired;
 }
+/* Until `strict_disarm`, no `accept` finishes. Google's takes 5 s. */
+void strict_hold_accepts(void) { holds_accepts = 1; }
+/* Until `strict_disarm`, the steps of all threads hang. */
+void strict_hold_steps(void) { holds_steps = 1; }
 int strict_fired(void) { return fired; }
 /* Listeners, connections and registrations. */
 int strict_open_objects(void) { return open_objects; }
@@ -94,6 +102,7 @@ static int is_due(void) {
 /* Returns whether this step fails. */
 static int step(void) {
     require(DIRECT || has_context(), "the GPU's context must be current");
+    while (holds_steps) usleep(1000);
     if (armed > STOP || !is_due()) return 0;
     int action = armed;
     fired = 1;
@@ -102,6 +111,7 @@ static int step(void) {
     return action == FAIL;
 }
 #define STEP() if (step()) return failure("injected fault")
+#define ACTIVE(connection) if ((connection)->endpoint != endpoint) return failure("the endpoint is inactive")
 
 static void own(struct connection *connection) {
     require(pthread_equal(connection->thread, pthread_self()), "a connection belongs to one thread");
@@ -130,6 +140,7 @@ static int properties(int device, struct properties *into) {
 static struct connection *open_connection(int socket, int sends) {
     struct connection *made = calloc(1, sizeof *made);
     made->socket = socket, made->sends = sends, made->thread = pthread_self(), made->seed = (unsigned)socket;
+    made->endpoint = endpoint;
     setsockopt(socket, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
     open_objects++;
     return made;
@@ -138,6 +149,8 @@ static struct connection *open_connection(int socket, int sends) {
 static int close_connection(struct connection *connection) {
     own(connection);
     require(!connection->registrations, "memory must be deregistered before its connection is closed");
+    require(DIRECT || !connection->is_accepting, "an accept must finish before its listener is closed");
+    if (DIRECT && connection->done < connection->posted && connection->endpoint == endpoint) endpoint++;
     for (int i = 0; i < REQUESTS; i++) free(connection->requests[i].frame);
     if (connection->description) release(connection->description), release(connection->unpack.bounce);
     close(connection->socket), free(connection->unpack.lists), free(connection);
@@ -162,8 +175,10 @@ static int start_listening(int device, struct handle *handle, struct connection 
 static int connect_to(int device, struct handle *handle, struct connection **sender, struct device_handle **device_handle) {
     (void)device, (void)device_handle;
     require(!handle->attempts || handle->self == handle, "connect must get the same handle every time");
+    require(!handle->has_ended, "connect must not be called after its result");
     handle->self = handle, *sender = 0;
     if (++handle->attempts < 3) return OK;
+    handle->has_ended = 1;
     STEP();
     int made = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (connect(made, &handle->address, sizeof handle->address)) return close(made), failure("cannot connect");
@@ -173,9 +188,12 @@ static int connect_to(int device, struct handle *handle, struct connection **sen
 
 static int accept_from(struct connection *listener, struct connection **receiver, struct device_handle **device_handle) {
     own(listener);
-    *receiver = 0;
-    int made = accept4(listener->socket, 0, 0, SOCK_CLOEXEC);
+    ACTIVE(listener);
+    require(!listener->has_accepted, "accept must not be called after its result");
+    *receiver = 0, listener->is_accepting = 1;
+    int made = holds_accepts ? -1 : accept4(listener->socket, 0, 0, SOCK_CLOEXEC);
     if (made < 0) return OK;
+    listener->is_accepting = 0, listener->has_accepted = 1;
     if (step()) return close(made), failure("injected fault");
     struct connection *it = *receiver = open_connection(made, 0);
     if (DIRECT) return OK;
@@ -213,6 +231,7 @@ static int deregister(struct connection *connection, struct registration *regist
 
 static int post(struct connection *it, char *data, int size, struct registration *memory, struct request **request) {
     own(it);
+    ACTIVE(it);
     require(size > 0 && memory->connection == it && data >= memory->base && data + size <= memory->base + memory->size,
             "a request needs registered memory of its connection");
     if (it->posted - (it->sends ? it->done : it->consumed) == REQUESTS) return failure("more than 16 requests");
@@ -271,6 +290,7 @@ static int transmit(struct request *request) {
 static int test(struct request *request, int *done, int *size) {
     struct connection *it = request->connection;
     own(it);
+    ACTIVE(it);
     tests++;
     *done = 0;
     if (request == &it->flush) return memcpy(request->data, request->frame, request->size), it->consumed++, *done = 1, OK;

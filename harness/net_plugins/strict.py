@@ -27,8 +27,16 @@ class StrictPlugin:
     def arm(self, skipped_steps: int, action: Action) -> None:
         self._library.strict_arm(skipped_steps, action.value)
 
+    def hold_accepts(self) -> None:
+        """Let no `accept` finish."""
+        self._library.strict_hold_accepts()
+
+    def hold_steps(self) -> None:
+        """Let the steps of all threads hang."""
+        self._library.strict_hold_steps()
+
     def disarm(self) -> bool:
-        """End a hang, and return whether the armed step was reached."""
+        """End a hang or hold, and return whether the armed step was reached."""
         return bool(self._library.strict_disarm())
 
     @property

@@ -264,6 +264,53 @@ def test_write_that_ends_midway_leaves_plugin_usable(
             assert (any(target), pair.trouble, plugin_bytes(pair.caller) - before) == (False, "", SIZE)
 
 
+@pytest.mark.parametrize("plugin", ["direct"], indirect=True)
+def test_closing_a_busy_peer_leaves_the_others_on_the_plugin(
+    plugin: StrictPlugin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with connected_to_other_copy(plugin, tmp_path, monkeypatch) as (leaving, theirs), listen() as other:
+        objects = plugin.open_objects
+        staying = Pair(other, leaving.caller)
+        await_plugin(staying.caller, staying.peer, staying.advert)
+        objects, tests = plugin.open_objects - objects, plugin.tests
+        theirs.arm(0, Action.HANG)
+        leaving.start("read")
+        until(lambda: theirs.has_fired and plugin.tests > tests, "a receive is pending")
+        leaving.peer.close()
+        until(lambda: plugin.open_objects <= objects, "the busy connection is closed")
+        before = dict(staying.peer.moved_bytes)
+        staying.start("read").wait()
+        staying.check("read")
+        assert staying.peer.moved_bytes == before | {"tcpx": before["tcpx"] + SIZE}
+
+
+@unpacking
+def test_accept_is_finished_after_its_peer_was_closed(plugin: StrictPlugin) -> None:
+    plugin.hold_accepts()
+    with connected(plugin) as pair:
+        pair.peer.read_now(pair.advert, pair.local)
+        pair.check("read")
+        until(lambda: plugin.open_objects >= 6, "both ends have a listener, and a sender with its ring")
+        pair.peer.close()
+        until(lambda: plugin.open_objects <= 2, "only the listeners are left")
+        plugin.disarm()
+
+
+@unpacking
+def test_closed_endpoint_leaves_the_listener_of_an_unfinished_accept_open(
+    plugin: StrictPlugin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stuck = StrictPlugin(Path(shutil.copy(plugin.path, tmp_path)))
+    stuck.hold_accepts()
+    with listen() as caller:
+        monkeypatch.setenv("WEFT_NET_PLUGIN", str(stuck.path))
+        with listen() as owner:
+            pair = Pair(owner, caller)
+            pair.peer.read_now(pair.advert, pair.local)
+            until(lambda: stuck.open_objects >= 3, "the owner has a listener, and a sender with its ring")
+    until(lambda: stuck.open_objects == 1, "only the listener is left")
+
+
 def test_gpu_rings_are_freed(plugin: StrictPlugin, driver: Driver) -> None:
     def used_after(failing_step: int | None) -> int:
         with connected(plugin, gpu=0) as pair:
@@ -369,7 +416,7 @@ def test_connection_without_the_nonce_is_not_used(plugin: StrictPlugin) -> None:
 def test_hung_plugin_fails_a_transfer_by_its_deadline_and_then_tcp_is_used(plugin: StrictPlugin) -> None:
     with connected(plugin) as pair:
         await_plugin(pair.caller, pair.peer, pair.advert)
-        plugin.arm(0, Action.HANG)
+        plugin.hold_steps()
         with pytest.raises(TimedOut):
             pair.peer.read_now(pair.advert, pair.local, timeout=0.3)
         pair.peer.read_now(pair.advert, pair.local)

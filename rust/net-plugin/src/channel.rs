@@ -4,22 +4,21 @@
 //! nonce that the two ends have exchanged over TCP.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use weft_cuda::Gpu;
 use weft_sys::memory::Span;
 
 use crate::abi::Handle;
-use crate::connection::{Connection, Dialer, Listener};
+use crate::connection::Connection;
+use crate::handshake::{CONNECT_MAX, Handshake};
 use crate::pipes::{Backlog, Receiver, Sender, Step};
 use crate::ring::Ring;
 use crate::transfer::{Direction, Memory};
 use crate::unpacking::Unpacker;
 use crate::{Plugin, PluginError};
 
-/// How long connecting may take: three times what Google's plugin needs.
-const CONNECT_MAX: Duration = Duration::from_secs(15);
 /// How long requests may be pending without any completing. aws-ofi-nccl never reports a dead peer.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// How often a shorter stall is reported.
@@ -65,16 +64,14 @@ impl Memory for Proof {
     }
 }
 
-/// The state of a channel on the driver's thread.
+/// The state of a channel, on its thread.
 pub(crate) struct State {
     plugin: Arc<Plugin>,
     gpu: Option<Gpu>,
-    device: std::ffi::c_int,
     unpacks: bool,
     sender: Option<Sender>,
     receiver: Option<Receiver>,
-    dialer: Option<Dialer>,
-    listener: Option<Listener>,
+    handshake: Handshake,
     sends: Backlog,
     receives: Backlog,
     /// Whether the nonce was received.
@@ -103,19 +100,17 @@ impl State {
         };
         let _context = gpu.map(Gpu::enter);
         let device = plugin.nearest_device(gpu);
-        let (listener, handle) = Listener::new(&plugin, device.number)?;
+        let (handshake, handle) = Handshake::listen(&plugin, device.number)?;
         let (mut sends, mut receives) = (Backlog::default(), Backlog::default());
         sends.push(Arc::new(Proof(nonce, Direction::Send)), nonce.len());
         receives.push(Arc::new(Proof(nonce, Direction::Receive)), nonce.len());
         let state = Self {
             gpu: gpu.filter(|_| device.takes_gpu_memory || device.unpacks),
-            device: device.number,
             unpacks: device.unpacks,
             plugin,
             sender: None,
             receiver: None,
-            dialer: None,
-            listener: Some(listener),
+            handshake,
             sends,
             receives,
             is_trusted: false,
@@ -128,7 +123,7 @@ impl State {
     }
 
     pub fn connect(&mut self, handle: Handle, now: Instant) {
-        self.dialer = Some(Dialer::new(self.device, handle));
+        self.handshake.dial(handle);
         self.begin_wait(now);
     }
 
@@ -144,26 +139,17 @@ impl State {
         (if direction == Direction::Send { &mut self.sends } else { &mut self.receives }).push(memory, length);
     }
 
-    /// Whether the plugin is in the middle of `connect`, which cannot be cancelled.
-    pub fn is_dialing(&self) -> bool {
-        self.dialer.is_some()
-    }
-
-    fn is_connecting(&self) -> bool {
-        self.dialer.is_some() || (self.sender.is_some() && self.receiver.is_none())
-    }
-
     /// Whether it must be advanced.
     pub fn is_busy(&self) -> bool {
         let is_connected = self.sender.is_some() && self.receiver.is_some();
-        if is_connected { !(self.sends.is_idle() && self.receives.is_idle()) } else { self.is_connecting() }
+        if is_connected { !(self.sends.is_idle() && self.receives.is_idle()) } else { self.handshake.is_pending() }
     }
 
     /// Takes one step in each direction. Returns whether anything moved.
     pub fn advance(&mut self, now: Instant, report: &dyn Fn(Event)) -> Result<bool, PluginError> {
         let _context = self.gpu.map(Gpu::enter);
         let has_moved =
-            if self.is_connecting() { self.advance_connecting()? } else { self.advance_pipes(now, report)? };
+            if self.handshake.is_pending() { self.advance_connecting()? } else { self.advance_pipes(now, report)? };
         if has_moved {
             self.begin_wait(now);
         } else if self.is_trusted && now >= self.stalls_at {
@@ -179,22 +165,16 @@ impl State {
     }
 
     fn advance_connecting(&mut self) -> Result<bool, PluginError> {
-        if let Some(dialer) = &mut self.dialer
-            && let Some(connection) = dialer.connect(&self.plugin)?
-        {
-            self.dialer = None;
+        if let Some(connection) = self.handshake.connect(&self.plugin)? {
             self.sender = Some(Sender::new(self.with_ring(connection)?));
         }
-        if let Some(listener) = &mut self.listener
-            && let Some(connection) = listener.accept()?
-        {
-            self.listener = None;
+        if let Some(connection) = self.handshake.accept()? {
             let connection = self.with_ring(connection)?;
             let gpu = self.gpu.filter(|_| self.unpacks);
             let unpacker = gpu.map(|gpu| Unpacker::new(gpu, connection.unpack_address())).transpose()?;
             self.receiver = Some(Receiver::new(connection, unpacker));
         }
-        Ok(!self.is_connecting())
+        Ok(!self.handshake.is_pending())
     }
 
     fn with_ring(&self, mut connection: Connection) -> Result<Connection, PluginError> {
@@ -218,11 +198,11 @@ impl State {
         }
         Ok(has_sent || received != Step::Nothing)
     }
-}
 
-impl Drop for State {
-    fn drop(&mut self) {
+    /// Lets go of the transfers, closes the connections, and finishes those that are being made.
+    pub fn close(self, stop_by: &OnceLock<Instant>) {
         let _context = self.gpu.map(Gpu::enter);
-        (self.sender, self.receiver, self.listener) = (None, None, None);
+        drop((self.sends, self.receives, self.sender, self.receiver));
+        self.handshake.finish(&self.plugin, stop_by);
     }
 }

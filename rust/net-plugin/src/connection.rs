@@ -16,11 +16,12 @@ use crate::transfer::Direction;
 /// Sends and receives match by order, so one tag is enough.
 const TAG: c_int = 0;
 
-/// Accepts one connection.
+/// Accepts one connection. If it is dropped in the middle of that, it stays open, because the plugin may still use it.
 pub struct Listener {
     table: &'static Table,
     object: Object,
     device_handle: Box<DeviceHandle>,
+    is_accepting: bool,
 }
 
 /// Makes one connection. Plugins keep their state in the handle, so it must not move between attempts.
@@ -55,14 +56,21 @@ impl Listener {
         let (table, mut object, mut handle) = (plugin.table, null_mut(), AlignedHandle([0; size_of::<Handle>()]));
         // SAFETY: both results are live for the call.
         check(unsafe { (table.listen)(device, handle.0.as_mut_ptr(), &raw mut object) }, "listen")?;
-        Ok((Self { table, object, device_handle: Box::default() }, handle.0))
+        Ok((Self { table, object, device_handle: Box::default(), is_accepting: false }, handle.0))
+    }
+
+    /// Whether `accept` was called, and has returned neither a connection nor an error.
+    pub fn is_accepting(&self) -> bool {
+        self.is_accepting
     }
 
     /// The connection, once the peer has made it.
     pub fn accept(&mut self) -> Result<Option<Connection>, PluginError> {
         let (mut object, mut device_handle) = (null_mut(), &raw mut *self.device_handle);
         // SAFETY: the listener is open, and both results are live for the call.
-        check(unsafe { (self.table.accept)(self.object, &raw mut object, &raw mut device_handle) }, "accept")?;
+        let status = unsafe { (self.table.accept)(self.object, &raw mut object, &raw mut device_handle) };
+        self.is_accepting = status == 0 && object.is_null();
+        check(status, "accept")?;
         if object.is_null() {
             return Ok(None);
         }
@@ -74,7 +82,10 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        // SAFETY: the listener is closed once.
+        if self.is_accepting {
+            return std::mem::forget(std::mem::take(&mut self.device_handle));
+        }
+        // SAFETY: the listener is closed once, and no `accept` uses it.
         let _ = check(unsafe { (self.table.close_listen)(self.object) }, "closeListen");
     }
 }

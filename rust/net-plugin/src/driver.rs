@@ -1,23 +1,26 @@
-//! The thread that makes an endpoint's calls to its plugin, and the handles by which other threads direct it.
+//! The threads that make an endpoint's calls to its plugin, and the handles by which other threads direct them.
 //!
-//! A plugin has no descriptor to wait on, and makes progress only while it is polled. So the thread polls while requests
+//! Each channel has its own thread. aws-ofi-nccl gives the connections of a thread one libfabric endpoint, and destroys
+//! it when any of them is closed with pending requests.
+//!
+//! A plugin has no descriptor to wait on, and makes progress only while it is polled. So a thread polls while requests
 //! are pending, and blocks soon after. No other thread waits for it without a deadline, because a call may hang.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
-use weft_sys::lock::MutexExt;
+use weft_sys::lock::{self, MutexExt};
 
 use crate::abi::Handle;
 use crate::channel::{Event, Nonce, State};
 use crate::transfer::{Direction, Memory};
 use crate::{Plugin, PluginError};
 
-/// Most channels of one endpoint. Each has two rings of 4 MiB.
+/// Most channels of one endpoint, with those that are closing. Each has a thread, and two rings of 4 MiB.
 const CHANNELS_MAX: usize = 256;
 /// How long to poll without a pause after the last progress: a piece's time on a link of 2 Gbit/s.
 const SPIN: Duration = Duration::from_millis(2);
@@ -25,49 +28,49 @@ const SPIN: Duration = Duration::from_millis(2);
 const LINGER: Duration = Duration::from_micros(300);
 /// The pause between polls of pending requests after [`SPIN`].
 const PAUSE: Duration = Duration::from_micros(500);
-/// How long stopping waits for the thread, so that it is not inside the plugin when the process exits.
+/// How long stopping waits for the threads, so that none is inside the plugin when the process exits.
 const STOP_MAX: Duration = Duration::from_secs(1);
-
-type Report = Box<dyn Fn(Event) + Send>;
+/// The part of [`STOP_MAX`] in which they may finish connecting.
+const STOP_CONNECTING: Duration = Duration::from_millis(750);
 
 /// The users of channels bound how many transfers they have outstanding, and so the queue of commands.
 enum Command {
-    Listen { gpu: Option<u16>, nonce: Nonce, report: Report },
     Connect(Box<Handle>),
     Move(Direction, Arc<dyn Memory>, usize),
     Close,
-    Stop,
 }
 
-/// An endpoint's thread for its plugin.
+/// An endpoint's threads for its plugin.
 pub struct Driver {
     plugin: Arc<Plugin>,
-    commands: Sender<(u64, Command)>,
     channel_next: AtomicU64,
-    /// Disconnects when the thread ends.
-    running: Mutex<Receiver<()>>,
+    threads: Arc<Threads>,
+}
+
+#[derive(Default)]
+struct Threads {
+    /// By the number of the channel.
+    running: Mutex<HashMap<u64, Sender<Command>>>,
+    ended: Condvar,
+    /// Set when the driver stops.
+    stop_by: OnceLock<Instant>,
+}
+
+/// A thread's place among the running ones, until it is dropped.
+struct Place {
+    number: u64,
+    threads: Arc<Threads>,
 }
 
 /// A pair of connections to one peer. Dropping it closes them.
 pub struct Channel {
-    number: u64,
-    commands: Sender<(u64, Command)>,
+    commands: Sender<Command>,
 }
 
 impl Driver {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// Out of threads.
-    pub fn start(plugin: Plugin) -> Result<Self, PluginError> {
-        let (plugin, (commands, received), (alive, running)) = (Arc::new(plugin), mpsc::channel(), mpsc::channel());
-        let its_plugin = Arc::clone(&plugin);
-        let started = std::thread::Builder::new().name("weft-plugin".to_owned()).spawn(move || {
-            Channels { plugin: its_plugin, open: HashMap::new() }.run(&received);
-            drop(alive);
-        });
-        started.map_err(|error| PluginError(format!("the network plugin's thread cannot start: {error}")))?;
-        Ok(Self { plugin, commands, channel_next: AtomicU64::new(1), running: Mutex::new(running) })
+    /// A driver without channels.
+    pub fn new(plugin: Plugin) -> Self {
+        Self { plugin: Arc::new(plugin), channel_next: AtomicU64::new(0), threads: Arc::default() }
     }
 
     /// Its plugin.
@@ -75,18 +78,68 @@ impl Driver {
         &self.plugin
     }
 
-    /// Opens a channel that listens. `report` runs on the driver's thread, and must not block.
-    pub fn listen(&self, gpu: Option<u16>, nonce: Nonce, report: impl Fn(Event) + Send + 'static) -> Channel {
-        let channel =
-            Channel { number: self.channel_next.fetch_add(1, Ordering::Relaxed), commands: self.commands.clone() };
-        channel.send(Command::Listen { gpu, nonce, report: Box::new(report) });
-        channel
+    /// Opens a channel that listens. `report` runs on the channel's thread, and must not block.
+    ///
+    /// # Errors
+    /// The driver has stopped, or there are too many channels or threads.
+    pub fn listen(
+        &self,
+        gpu: Option<u16>,
+        nonce: Nonce,
+        report: impl Fn(Event) + Send + 'static,
+    ) -> Result<Channel, PluginError> {
+        let (plugin, (commands, received)) = (Arc::clone(&self.plugin), mpsc::channel());
+        let place = self.reserve(commands.clone())?;
+        let started = std::thread::Builder::new().name("weft-plugin".to_owned()).spawn(move || {
+            let (mut state, handle) = match State::listen(plugin, gpu, nonce, clock::now()) {
+                Ok(listening) => listening,
+                Err(error) => return report(Event::Failed(error)),
+            };
+            report(Event::Listening(Box::new(handle)));
+            if let Err(error) = run(&mut state, &received, &report) {
+                report(Event::Failed(error));
+            }
+            // Closing can take seconds, and these hold the user's transfers and descriptors.
+            drop((received, report));
+            state.close(&place.threads.stop_by);
+            drop(place);
+        });
+        match started {
+            Ok(_) => Ok(Channel { commands }),
+            Err(error) => {
+                Err(PluginError(format!("the network plugin's thread cannot start: {error}; close some peers")))
+            }
+        }
     }
 
-    /// Closes all channels, and ends the thread.
+    fn reserve(&self, commands: Sender<Command>) -> Result<Place, PluginError> {
+        let mut running = self.threads.running.lock_unpoisoned();
+        if self.threads.stop_by.get().is_some() {
+            return Err(PluginError("the endpoint is closed; open a new one".to_owned()));
+        }
+        if running.len() == CHANNELS_MAX {
+            return Err(PluginError(format!("{CHANNELS_MAX} lanes use the network plugin already; close some peers")));
+        }
+        let number = self.channel_next.fetch_add(1, Ordering::Relaxed);
+        running.insert(number, commands);
+        Ok(Place { number, threads: Arc::clone(&self.threads) })
+    }
+
+    /// Closes all channels, and ends their threads.
     pub fn stop(&self) {
-        let _ = self.commands.send((0, Command::Stop));
-        let _ = self.running.lock_unpoisoned().recv_timeout(STOP_MAX);
+        let (now, running) = (clock::now(), self.threads.running.lock_unpoisoned());
+        let _ = self.threads.stop_by.set(now + STOP_CONNECTING);
+        for commands in running.values() {
+            let _ = commands.send(Command::Close);
+        }
+        drop(lock::wait_until(&self.threads.ended, running, now + STOP_MAX, HashMap::is_empty));
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.threads.running.lock_unpoisoned().remove(&self.number);
+        self.threads.ended.notify_all();
     }
 }
 
@@ -102,8 +155,8 @@ impl Channel {
     }
 
     fn send(&self, command: Command) {
-        // The thread ends only when the endpoint is closed.
-        let _ = self.commands.send((self.number, command));
+        // Without a receiver, the channel has reported its failure, or the endpoint is closed.
+        let _ = self.commands.send(command);
     }
 }
 
@@ -113,83 +166,29 @@ impl Drop for Channel {
     }
 }
 
-struct Entry {
-    state: State,
-    /// `None` once the channel's handle was dropped.
-    report: Option<Report>,
-}
-
-struct Channels {
-    plugin: Arc<Plugin>,
-    open: HashMap<u64, Entry>,
-}
-
-impl Channels {
-    fn run(mut self, commands: &Receiver<(u64, Command)>) {
-        let mut moved_at = clock::now();
-        loop {
-            let still_for = clock::since(moved_at);
-            let next = if still_for > LINGER && !self.open.values().any(|entry| entry.state.is_busy()) {
-                commands.recv().map_err(RecvTimeoutError::from)
-            } else if still_for > SPIN {
-                commands.recv_timeout(PAUSE)
-            } else {
-                commands.try_recv().map_err(|_| RecvTimeoutError::Timeout)
-            };
-            let now = clock::now();
-            match next {
-                Ok((_, Command::Stop)) | Err(RecvTimeoutError::Disconnected) => return,
-                Ok((number, command)) => {
-                    self.obey(number, command, now);
-                    moved_at = now;
-                }
-                Err(RecvTimeoutError::Timeout) if self.advance(now) => moved_at = now,
-                Err(RecvTimeoutError::Timeout) => std::thread::yield_now(),
+/// Obeys the commands and advances the channel, until it is closed or fails.
+fn run(state: &mut State, commands: &Receiver<Command>, report: &dyn Fn(Event)) -> Result<(), PluginError> {
+    let mut moved_at = clock::now();
+    loop {
+        let still_for = clock::since(moved_at);
+        let next = if still_for > LINGER && !state.is_busy() {
+            commands.recv().map_err(RecvTimeoutError::from)
+        } else if still_for > SPIN {
+            commands.recv_timeout(PAUSE)
+        } else {
+            commands.try_recv().map_err(|_| RecvTimeoutError::Timeout)
+        };
+        let now = clock::now();
+        match next {
+            Ok(Command::Close) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            Ok(Command::Connect(handle)) => state.connect(*handle, now),
+            Ok(Command::Move(direction, memory, length)) => state.push(direction, memory, length, now),
+            Err(RecvTimeoutError::Timeout) if state.is_busy() && state.advance(now, report)? => {}
+            Err(RecvTimeoutError::Timeout) => {
+                std::thread::yield_now();
+                continue;
             }
         }
-    }
-
-    fn obey(&mut self, number: u64, command: Command, now: Instant) {
-        match (command, self.open.get_mut(&number)) {
-            (Command::Listen { gpu, nonce, report }, _) => match self.listen(gpu, nonce, now) {
-                Ok((state, handle)) => {
-                    report(Event::Listening(Box::new(handle)));
-                    self.open.insert(number, Entry { state, report: Some(report) });
-                }
-                Err(error) => report(Event::Failed(error)),
-            },
-            (Command::Connect(handle), Some(entry)) => entry.state.connect(*handle, now),
-            (Command::Move(direction, memory, length), Some(entry)) => entry.state.push(direction, memory, length, now),
-            // Only a finished connection can be closed, so abandoning one would leak it.
-            (Command::Close, Some(entry)) if entry.state.is_dialing() => entry.report = None,
-            (Command::Close, Some(_)) => drop(self.open.remove(&number)),
-            // The channel has failed, and reported that.
-            (_, None) | (Command::Stop, _) => {}
-        }
-    }
-
-    fn listen(&self, gpu: Option<u16>, nonce: Nonce, now: Instant) -> Result<(State, Handle), PluginError> {
-        if self.open.len() == CHANNELS_MAX {
-            return Err(PluginError(format!("{CHANNELS_MAX} lanes use the network plugin already; close some peers")));
-        }
-        State::listen(Arc::clone(&self.plugin), gpu, nonce, now)
-    }
-
-    /// Advances every busy channel, and removes those that have ended. Returns whether anything moved.
-    fn advance(&mut self, now: Instant) -> bool {
-        let mut has_moved = false;
-        self.open.retain(|_, Entry { state, report }| {
-            let tell = |event| report.as_ref().map_or((), |report| report(event));
-            match state.is_busy().then(|| state.advance(now, &tell)) {
-                Some(Err(error)) => {
-                    tell(Event::Failed(error));
-                    return false;
-                }
-                Some(Ok(moved)) => has_moved |= moved,
-                None => {}
-            }
-            report.is_some() || state.is_dialing()
-        });
-        has_moved
+        moved_at = now;
     }
 }

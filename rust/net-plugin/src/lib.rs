@@ -8,14 +8,15 @@
 //! The ABI cannot cancel a request, so a plugin never gets a program's memory: it sees only rings that belong to its
 //! connections. Memory can therefore be taken back at any time, whatever the plugin and the peer do.
 //!
-//! Reading order: [`Plugin`] is a loaded library, and `abi` its types. A [`Driver`] is the thread that makes all calls
-//! for an endpoint. A [`Channel`] is its handle for a pair of connections to one peer. `pipes` cuts transfers into
-//! pieces, `ring` holds them, `unpacking` gathers scattered ones, and `connection` wraps the calls.
+//! Reading order: [`Plugin`] is a loaded library, and `abi` its types. A [`Channel`] is a pair of connections to one
+//! peer, and an endpoint's [`Driver`] runs a thread for each. `handshake` makes the connections, `pipes` cuts transfers
+//! into pieces, `ring` holds them, `unpacking` gathers scattered ones, and `connection` wraps the calls.
 
 mod abi;
 mod channel;
 mod connection;
 mod driver;
+mod handshake;
 mod pipes;
 mod plugin;
 mod ring;

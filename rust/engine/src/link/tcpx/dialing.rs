@@ -57,6 +57,7 @@ impl PluginTransport {
             let _ = reporter.send(event);
             waker.wake();
         });
+        let channel = channel.map_err(|error| error.0)?;
         let handle = match events.recv_timeout(until.saturating_duration_since(clock::now())) {
             Ok(Event::Listening(handle)) => handle,
             Ok(Event::Failed(error)) => return Err(error.0),

@@ -47,7 +47,7 @@ pub(crate) struct Tcpx {
 impl Tcpx {
     /// Loads the plugin that the environment names.
     pub(crate) fn load(identity: Arc<Identity>, server: Weak<Server>) -> Self {
-        Self { driver: Plugin::load().and_then(Driver::start).map_err(|error| error.0), identity, server }
+        Self { driver: Plugin::load().map(Driver::new).map_err(|error| error.0), identity, server }
     }
 
     /// Whether the plugin may be used now. Unlike `driver`, it allocates no reason.

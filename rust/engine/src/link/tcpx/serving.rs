@@ -54,6 +54,7 @@ impl ServedChannel {
             // The server drops this if the offer was answered already.
             server.upgrade().into_iter().for_each(|server| server.answer(ticket, answer.clone()));
         });
+        let channel = channel.map_err(|error| Refusal::new(Code::Internal, error.0))?;
         self.channel.insert(channel).connect(handle);
         Ok(None)
     }
