@@ -29,6 +29,11 @@ _WEIGHTS_ARGUMENTS: Final = (
     "dtype",
     "kv_cache_dtype",
     "json_model_override_args",
+    # A page also holds the draft's layers, if SGLang packs or fuses them with the target's.
+    "speculative_algorithm",
+    "speculative_draft_model_path",
+    "speculative_draft_model_revision",
+    "speculative_draft_model_quantization",
 )
 """The server's arguments that select the weights, or change what they compute."""
 
@@ -57,7 +62,13 @@ class HiCache(HiCacheStorage):  # type: ignore[misc]
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: object) -> None:  # noqa: ARG002
         """Refuse a model with a second pool when the engine starts, instead of failing its requests."""
-        if (name := getattr(host_pool_name, "value", host_pool_name)) != "kv":
+        name = str(getattr(host_pool_name, "value", host_pool_name))
+        if name.startswith("draft"):
+            raise NotSupported(
+                f"the draft model has its own host pool, {name!r}, and Weft's store keeps only the target model's; "
+                "start SGLang without --speculative-algorithm, or use another --hicache-storage-backend"
+            )
+        if name != "kv":
             raise NotSupported(
                 f"this model has a second host pool, {name!r}, and Weft's store keeps only keys and values; "
                 "use another --hicache-storage-backend for it"

@@ -65,9 +65,10 @@ def test_ranks_share_pages_only_if_these_are_equal(rank: Rank, kind: str, read: 
     assert (second.batch_get_v1(["k"], None), page.value) == ([True], read)
 
 
-def test_servers_with_other_weights_share_no_page(rank: Rank, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("argument", ["model_path", "speculative_draft_model_path"])
+def test_servers_with_other_weights_share_no_page(rank: Rank, monkeypatch: pytest.MonkeyPatch, argument: str) -> None:
     def serve(number: int, path: str) -> Any:
-        context = SimpleNamespace(get_server_args=lambda: SimpleNamespace(model_path=path))
+        context = SimpleNamespace(get_server_args=lambda: SimpleNamespace(**{argument: path}))
         monkeypatch.setitem(sys.modules, "sglang.srt.runtime_context", context)
         return rank(number)[0]
 
@@ -97,3 +98,5 @@ def test_second_pool_is_refused_at_the_start(rank: Rank) -> None:
     store.register_mem_host_pool_v2(object(), "kv")
     with pytest.raises(NotSupported, match="second host pool, 'swa'"):
         store.register_mem_host_pool_v2(object(), "swa")
+    with pytest.raises(NotSupported, match=r"the draft model has its own host pool.*without --speculative-algorithm"):
+        store.register_mem_host_pool_v2(object(), "draft")
