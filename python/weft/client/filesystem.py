@@ -145,7 +145,9 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         found = {**folders, **files} if withdirs else files
         return {name: found[name] for name in sorted(found)} if detail else sorted(found)
 
-    def get_file(self, rpath: str, lpath: Any, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
+    def get_file(
+        self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any
+    ) -> None:
         """Copy a file to this machine, where it appears complete or not at all. For a folder, make a folder.
 
         Raises FileExistsError if an object and a folder have the same name.
@@ -169,6 +171,16 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
                 f"{rpath} cannot be copied to {lpath}: an object and a folder have the same name, and a disk cannot "
                 "hold both; copy one of them to another place"
             ) from error
+
+    def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
+        """Store bytes. With `mode="create"`, only one of several writers succeeds; fsspec's own only looks first."""
+        super().pipe_file(path, value, mode, is_exclusive=mode == "create", **options)
+
+    def put_file(
+        self, lpath: Any, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any
+    ) -> None:
+        """Store a file of this machine, with the modes of `pipe_file`."""
+        super().put_file(lpath, rpath, callback, mode, is_exclusive=mode == "create", **options)
 
     def created(self, path: str) -> datetime:
         """When the file got its name."""
@@ -277,7 +289,10 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
             raise FileNotFoundError(path)
         return sorted(found)
 
-    def _open(self, path: str, mode: str = "rb", *, autocommit: bool = True, **_: Any) -> Any:
+    def _open(
+        self, path: str, mode: str = "rb", *, autocommit: bool = True, is_exclusive: bool = False, **_: Any
+    ) -> Any:
+        mode = "xb" if is_exclusive else mode
         if mode == "rb":
             return self._cluster.objects.open(path, self._locate(path))
         if mode in ("wb", "xb", "ab"):
@@ -399,7 +414,8 @@ class _NewObject(io.BufferedRandom):
             super().close()
 
     def commit(self) -> None:
-        """Store the object, at the end of its transaction."""
+        """Store the object, at the end of its transaction; if it is still open, when it is closed."""
+        self._is_stored_when_closed = True
         if self._waiting is not None:
             try:
                 self._store(self._waiting)

@@ -325,6 +325,12 @@ def test_open_file_continues_in_a_forked_child(pool: Pool, file: Path) -> None:
         assert (child.exitcode, first + opened.read()) == (0, CONTENT)
 
 
+def test_recursive_cat_returns_the_files_as_the_source_does(pool: Pool, tmp_path: Path) -> None:
+    (tmp_path / "folder").mkdir()
+    (tmp_path / "folder" / "file").write_bytes(b"1")
+    assert cached(pool).cat(str(tmp_path), recursive=True) == {f"{tmp_path}/folder/file": b"1"}
+
+
 def test_libraries_read_through_it_and_cannot_write(pool: Pool, tmp_path: Path) -> None:
     import pandas as pd  # `make test` imports this file without these packages.
     import pyarrow.dataset

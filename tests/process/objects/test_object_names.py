@@ -259,6 +259,37 @@ def test_transaction_stores_all_files_or_none(one_node: ObjectCluster) -> None:
 
 
 @pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
+def test_file_that_is_open_at_the_end_of_its_transaction_shares_the_outcome() -> None:
+    system = fsspec.filesystem("weft")
+    # fsspec's compressors do not close the file below them.
+    with system.transaction, system.open("late/packed", "wb", compression="gzip") as packed:
+        packed.write(b"1")
+    with system.transaction:
+        kept = system.open("late/kept", "w")
+        kept.write("2")
+    with contextlib.suppress(KeyError), system.transaction:
+        dropped = system.open("late/dropped", "wb")
+        raise KeyError
+    kept.close()
+    dropped.close()
+    assert system.find("late") == ["late/kept", "late/packed"]
+    assert (system.cat_file("late/packed", compression="gzip"), system.cat_file("late/kept")) == (b"1", b"2")
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.parametrize("call", ["pipe_file", "put_file"])
+def test_mode_create_keeps_a_file_that_came_meanwhile(one_node: ObjectCluster, tmp_path: Path, call: str) -> None:
+    system, name = fsspec.filesystem("weft"), f"created/{call}"
+    (tmp_path / "file").write_bytes(b"second")
+    arguments = (name, b"second") if call == "pipe_file" else (str(tmp_path / "file"), name)
+    with pytest.raises(FileExistsError), system.transaction:  # noqa: PT012 - the end of the transaction raises.
+        getattr(system, call)(*arguments, mode="create")
+        one_node.cluster.put(b"first", name=name)
+    assert system.cat_file(name) == b"first"
+
+
+@pytest.mark.usefixtures("weft_addresses")
 def test_object_may_have_name_of_folder(one_node: ObjectCluster, tmp_path: Path) -> None:
     for name, content in {"both/data": b"12345", "both/data/part": b"678", "both/other/one": b"9"}.items():
         one_node.cluster.put(content, name=name)

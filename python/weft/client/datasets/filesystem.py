@@ -147,7 +147,7 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
     @redacted_errors()
     def expand_path(self, path: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any) -> Any:
         """The paths that patterns stand for. `cat` and `get` also pass the options that are meant for reading."""
-        own = {name: value for name, value in options.items() if name == "assume_literal"}
+        own = {name: value for name, value in options.items() if name in ("assume_literal", "withdirs")}
         return super().expand_path(path, recursive, maxdepth, **own)
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **options: Any) -> Any:
