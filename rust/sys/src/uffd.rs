@@ -159,11 +159,13 @@ impl Message {
 pub enum Why {
     /// The page at `done` is already present (`EEXIST`). This call did not wake threads that wait for it.
     Present,
-    /// The page at `done` that should be moved is missing or pinned (`EBUSY`).
+    /// The page at `done` that should be moved is pinned, or shared with a child (`EBUSY`).
     Busy,
-    /// An event waits to be read, and until then nothing can be installed (`EAGAIN`).
+    /// An event waits to be read, and until then nothing can be installed (`EAGAIN`). Rarely, the kernel has just
+    /// replaced a page table, and no event follows.
     Changing,
     /// The range is not within one registered mapping (`ENOENT`): it is unmapped, or crosses the end of a mapping.
+    /// A move says this of a missing source page too, and fails with `EINVAL` at the end of a mapping.
     Unregistered,
     /// The process has exited, or runs another program (`ESRCH`).
     Exited,
@@ -305,7 +307,7 @@ impl Uffd {
     /// the caller removed the permissions first.
     ///
     /// # Errors
-    /// `EINVAL` if nothing there is registered.
+    /// `EINVAL` if nothing is mapped there, or memory that cannot be registered; `ENOMEM` if the process has exited.
     pub fn unregister(&self, address: u64, len: usize) -> io::Result<()> {
         let mut argument = range(address, len);
         // SAFETY: as in `register`.
