@@ -343,6 +343,7 @@ pub const IBV_WC_FATAL_ERR: u32 = 19;
 pub const IBV_WC_RESP_TIMEOUT_ERR: u32 = 20;
 
 pub const IBV_PORT_ACTIVE: u32 = 4;
+pub const IBV_QPF_GRH_REQUIRED: u8 = 1;
 pub const IBV_LINK_LAYER_ETHERNET: u8 = 2;
 pub const IBV_GID_TYPE_ROCE_V2: u32 = 2;
 /// A path MTU with number `n` has `128 << n` bytes.

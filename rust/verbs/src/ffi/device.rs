@@ -20,8 +20,8 @@ pub struct Port {
     pub gid: ibv_gid,
     /// The index of that address in the port's table.
     pub gid_index: u8,
-    /// Whether packets need the global address: always over Ethernet.
-    pub is_ethernet: bool,
+    /// Whether packets need the global address: always over Ethernet, and on some virtual functions of InfiniBand.
+    pub needs_global_address: bool,
     /// Most reads outstanding on one queue pair that this side started.
     pub reads_out_max: u8,
     /// Most reads that one queue pair answers at once.
@@ -173,7 +173,7 @@ fn find_port(library: &Library, context: *mut ibv_context, name: &str) -> Result
             mtu: port.active_mtu.clamp(1, 5),
             gid,
             gid_index,
-            is_ethernet,
+            needs_global_address: is_ethernet || port.flags & IBV_QPF_GRH_REQUIRED != 0,
             reads_out_max: small(attributes.max_qp_init_rd_atom),
             reads_in_max: small(attributes.max_qp_rd_atom),
             work_max: u32::try_from(attributes.max_qp_wr).unwrap_or(0),

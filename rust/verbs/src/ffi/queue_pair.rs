@@ -215,9 +215,9 @@ impl QueuePair {
         }
         let port = *self.domain.device.port();
         let mut address = ibv_ah_attr { dlid: remote.lid, port_num: port.number, ..ibv_ah_attr::default() };
-        // Within a subnet the LID is enough. Between subnets, and always over Ethernet, packets are routed by the
+        // Within a subnet the LID is enough. Between subnets, and on ports that require it, packets are routed by the
         // global address.
-        if port.is_ethernet || remote.lid == 0 || remote.gid[..8] != port.gid[..8] {
+        if port.needs_global_address || remote.lid == 0 || remote.gid[..8] != port.gid[..8] {
             address.is_global = 1;
             address.grh = ibv_global_route {
                 dgid: AlignedGid(remote.gid),

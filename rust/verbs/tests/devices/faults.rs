@@ -38,7 +38,10 @@ fn pair() -> Pair {
 }
 
 fn pair_with(lease: Duration) -> Pair {
-    let (near, far) = (Fake::plug_in(), Fake::plug_in());
+    pair_of(Fake::plug_in(), Fake::plug_in(), lease)
+}
+
+fn pair_of(near: Fake, far: Fake, lease: Duration) -> Pair {
     let server = Arc::new(lender());
     let lender = Lender::start_with(&rail(&far), &server, now_ms, lease).unwrap();
     let rail = rail(&near);
@@ -84,6 +87,15 @@ fn rdma_carries_every_size() {
     }
     assert_eq!(pair.rail.counters.read_bytes.load(Ordering::Relaxed) - before, moved);
     assert_eq!(pair.server.counters().list().iter().find(|(name, _)| name == "writes").unwrap().1, 0, "none over TCP");
+    pair.end();
+}
+
+#[test]
+fn infiniband_port_that_requires_a_global_address_gets_one() {
+    let (near, far) = (Fake::plug_in_virtual_infiniband(), Fake::plug_in_virtual_infiniband());
+    let mut pair = pair_of(near, far, Duration::from_secs(30));
+    pair.open(grant());
+    assert_eq!(pair.client.why_tcp(), None);
     pair.end();
 }
 

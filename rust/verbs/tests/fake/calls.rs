@@ -115,13 +115,16 @@ pub(super) unsafe extern "C" fn query_port(
             link_layer: IBV_LINK_LAYER_ETHERNET,
             ..ibv_port_attr::default()
         };
+        if wire().devices[device_of(context)].is_virtual_infiniband {
+            *attributes = ibv_port_attr { link_layer: 1, lid: 7, flags: IBV_QPF_GRH_REQUIRED, ..*attributes };
+        }
     }
     0
 }
 
 pub(super) unsafe extern "C" fn query_gid(context: *mut ibv_context, _: u8, index: c_int, gid: *mut ibv_gid) -> c_int {
-    let real = wire().devices[unsafe { device_of(context) }].gid;
-    unsafe { *gid = if index == 0 { [0xfe; 16] } else { real } };
+    let device = &wire().devices[unsafe { device_of(context) }];
+    unsafe { *gid = if index == 0 && !device.is_virtual_infiniband { [0xfe; 16] } else { device.gid } };
     0
 }
 
@@ -314,14 +317,14 @@ pub(super) unsafe extern "C" fn modify_qp(qp: *mut ibv_qp, attributes: *mut ibv_
         wire.violated(device, format!("transition {from} to {} named {mask:#x}", new.qp_state));
         return libc::EINVAL;
     }
-    let address = &new.ah_attr;
+    let (address, gid_index) = (&new.ah_attr, if wire.devices[device].is_virtual_infiniband { 0 } else { 2 });
     let wrong = match new.qp_state {
         IBV_QPS_INIT if new.port_num != 2 => Some("init on a port that is not up"),
         IBV_QPS_RTR if new.dest_qp_num >> 24 != 0 || new.rq_psn >> 24 != 0 => Some("numbers of more than 24 bits"),
         IBV_QPS_RTR if !(1..=IBV_MTU_1024).contains(&new.path_mtu) => Some("a path MTU the port does not have"),
         IBV_QPS_RTR if new.max_dest_rd_atomic == 0 || new.max_dest_rd_atomic > 16 => Some("reads beyond the device"),
-        IBV_QPS_RTR if address.is_global != 1 => Some("no global address over Ethernet"),
-        IBV_QPS_RTR if address.grh.sgid_index != 2 => Some("a GID that is not RoCE v2"),
+        IBV_QPS_RTR if address.is_global != 1 => Some("no global address on a port that requires one"),
+        IBV_QPS_RTR if address.grh.sgid_index != gid_index => Some("a GID that is not RoCE v2"),
         IBV_QPS_RTR if address.port_num != 2 || address.grh.hop_limit == 0 => Some("an address without port or hops"),
         IBV_QPS_RTS if new.sq_psn >> 24 != 0 => Some("a sequence number of more than 24 bits"),
         IBV_QPS_RTS if new.max_rd_atomic == 0 || new.max_rd_atomic > 4 => Some("reads out beyond the device"),

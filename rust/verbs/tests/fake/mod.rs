@@ -71,6 +71,7 @@ impl Fake {
             gid,
             faults: VecDeque::new(),
             removed: false,
+            is_virtual_infiniband: false,
             posted: 0,
             violations: Vec::new(),
             alive: HashMap::new(),
@@ -78,6 +79,13 @@ impl Fake {
             pipe,
         });
         Self { index, name }
+    }
+
+    /// Plugs in a virtual function of an InfiniBand card, whose port has a LID and requires global addresses.
+    pub fn plug_in_virtual_infiniband() -> Self {
+        let made = Self::plug_in();
+        wire().devices[made.index].is_virtual_infiniband = true;
+        made
     }
 
     /// The library.

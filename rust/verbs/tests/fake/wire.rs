@@ -16,6 +16,7 @@ pub(super) struct FakeDevice {
     pub(super) gid: ibv_gid,
     pub(super) faults: VecDeque<(u32, Fault)>,
     pub(super) removed: bool,
+    pub(super) is_virtual_infiniband: bool,
     pub(super) posted: u64,
     pub(super) violations: Vec<String>,
     /// Existing objects, by kind.
