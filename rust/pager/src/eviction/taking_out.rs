@@ -8,10 +8,13 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::page_bits::{bits_between, bits_of, first_of, runs_of};
 use weft_paging::residency::BLOCK_PAGES;
+use weft_sys::memory::Span;
+use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Halt, Why};
 
 use crate::eviction::entering::Staged;
 use crate::eviction::evictor::{Evictor, mapped};
+use crate::page_operations::Installer;
 use crate::residency::pages_in_transit::Staging;
 use crate::residency::protected_pages::ProtectedPages;
 use crate::window::backend::Backend;
@@ -240,12 +243,7 @@ impl Evictor {
                     break;
                 };
                 let content = staging.page(from.slot, index);
-                // Memory that the program has locked or protected meanwhile takes no moved pages, but copies.
-                let result = self.target.installer().move_in(address, content).or_else(|halt| match halt.why {
-                    Why::Changing => Err(halt),
-                    _ => self.target.installer().copy(address, content, false),
-                });
-                match result {
+                match move_or_copy(self.target.installer(), address, content, || self.target.pagemap().as_ref()) {
                     Err(Halt { why: Why::Changing, .. }) => {}
                     moved => {
                         in_flight.stay(page);
@@ -263,6 +261,25 @@ impl Evictor {
     }
 }
 
+/// Installs one page of staging at `address`. Only an installer that can move pages has a `pagemap`.
+fn move_or_copy<'a>(
+    installer: &dyn Installer,
+    address: u64,
+    content: Span,
+    pagemap: impl Fn() -> &'a Pagemap,
+) -> Result<(), Halt> {
+    let Err(halt) = installer.move_in(address, content) else { return Ok(()) };
+    let has_left =
+        || pagemap().resident_bits(content.base() as u64).expect("the page map is open, so it can be read") & 1 == 0;
+    match halt.why {
+        Why::Changing => Err(halt),
+        // Linux 6.18 may repeat a move that has succeeded. A write-protection mark causes the same error, without a move.
+        Why::Present if has_left() => Ok(()),
+        // Memory that the program has locked or protected meanwhile takes no moved pages, but copies.
+        _ => installer.copy(address, content, false),
+    }
+}
+
 /// The mapped ones among pages of a block: one part, unless the program has moved some.
 fn parts_of(window: &Window, block: u32, pages: u64) -> Vec<Pages> {
     let (first, mut parts) = (first_of(block), Vec::<Pages>::new());
@@ -275,4 +292,30 @@ fn parts_of(window: &Window, block: u32, pages: u64) -> Vec<Pages> {
         }
     }
     parts
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE};
+    use weft_sys::skipped_tests::with_features;
+    use weft_sys::uffd::Features;
+
+    use super::*;
+    use crate::page_operations::SameProcess;
+
+    #[test]
+    fn move_that_the_kernel_repeats_has_succeeded() {
+        let Some(uffd) = with_features(Features::MOVE) else { return };
+        let [window, staging] = [(); 2].map(|()| Mapping::anonymous(64 * PAGE, true).expect("mapping"));
+        uffd.register(window.span(), false).expect("register");
+        let (installer, pagemap) = (SameProcess::new(Arc::new(uffd)), Pagemap::open().expect("page map"));
+        let (address, content) = (window.base() as u64, staging.span().part(0, PAGE).expect("a page"));
+        content.copy_from(&[7; PAGE]);
+        installer.move_in(address, content).expect("the kernel's first try");
+        move_or_copy(&installer, address, content, || &pagemap).expect("the page is in the window");
+        content.copy_from(&[8; PAGE]);
+        move_or_copy(&installer, address, content, || &pagemap).expect_err("this one is still in staging");
+    }
 }
