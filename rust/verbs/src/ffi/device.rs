@@ -1,5 +1,6 @@
 //! An RDMA device, its first active port, and protection domains.
 
+use std::ffi::c_int;
 use std::sync::Arc;
 
 use super::c_structures::*;
@@ -43,7 +44,7 @@ pub enum DeviceEvent {
     AddressChanged,
     /// A queue pair failed for a reason that no work request reports.
     QueuePair,
-    /// Any other event, by its number.
+    /// Any other event, or one of another port, by its number.
     Other(u32),
 }
 
@@ -119,11 +120,14 @@ impl Device {
         // SAFETY: the event was just returned, and is acknowledged once. Otherwise the object that it concerns could
         // never be destroyed.
         unsafe { (self.library.table.ack_async_event)(&raw mut event) };
+        // SAFETY: the union is initialized, and begins with the port's number in the events of ports.
+        let port_number = unsafe { (&raw const event.element).cast::<c_int>().read() };
+        let is_own_port = port_number == c_int::from(self.port.number);
         Some(match event.event_type {
             IBV_EVENT_DEVICE_FATAL => DeviceEvent::Fatal,
-            IBV_EVENT_PORT_ERR => DeviceEvent::PortDown,
-            IBV_EVENT_PORT_ACTIVE => DeviceEvent::PortUp,
-            IBV_EVENT_LID_CHANGE | IBV_EVENT_GID_CHANGE => DeviceEvent::AddressChanged,
+            IBV_EVENT_PORT_ERR if is_own_port => DeviceEvent::PortDown,
+            IBV_EVENT_PORT_ACTIVE if is_own_port => DeviceEvent::PortUp,
+            IBV_EVENT_LID_CHANGE | IBV_EVENT_GID_CHANGE if is_own_port => DeviceEvent::AddressChanged,
             IBV_EVENT_QP_FATAL | IBV_EVENT_QP_REQ_ERR | IBV_EVENT_QP_ACCESS_ERR => DeviceEvent::QueuePair,
             other => DeviceEvent::Other(other),
         })

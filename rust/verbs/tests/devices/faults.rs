@@ -564,6 +564,20 @@ fn driven_lane_breaks_with_its_queue_pair() {
 }
 
 #[test]
+fn only_events_of_the_port_in_use_count() {
+    let near = Fake::plug_in();
+    let rail = rail(&near);
+    let works_after = |kind: u32, port: u8| {
+        near.report_port_event(kind, port);
+        rail.check().is_ok()
+    };
+    assert!(works_after(IBV_EVENT_PORT_ERR, 1));
+    assert!(!works_after(IBV_EVENT_PORT_ERR, 2));
+    assert!(!works_after(IBV_EVENT_PORT_ACTIVE, 1));
+    assert!(works_after(IBV_EVENT_PORT_ACTIVE, 2));
+}
+
+#[test]
 fn queue_pair_states_are_enforced() {
     let near = Fake::plug_in();
     let rail = rail(&near);

@@ -364,11 +364,12 @@ pub(super) unsafe extern "C" fn destroy_qp(qp: *mut ibv_qp) -> c_int {
 pub(super) unsafe extern "C" fn get_async_event(context: *mut ibv_context, event: *mut ibv_async_event) -> c_int {
     let mut wire = wire();
     let device = &mut wire.devices[unsafe { device_of(context) }];
-    let Some(kind) = device.events.pop_front() else { return -1 };
+    let Some((kind, port)) = device.events.pop_front() else { return -1 };
     let mut byte = 0u8;
     unsafe {
         libc::read(device.pipe[0], (&raw mut byte).cast(), 1);
         (*event).event_type = kind;
+        (&raw mut (*event).element).cast::<c_int>().write(port.into());
     }
     0
 }

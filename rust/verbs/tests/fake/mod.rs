@@ -104,6 +104,11 @@ impl Fake {
         remove(&mut wire(), self.index);
     }
 
+    /// Reports an event of a port. The active one is port 2.
+    pub fn report_port_event(&self, kind: u32, port: u8) {
+        report_event(&mut wire().devices[self.index], kind, port);
+    }
+
     /// Work requests posted so far.
     pub fn posted(&self) -> u64 {
         wire().devices[self.index].posted

@@ -21,7 +21,8 @@ pub(super) struct FakeDevice {
     pub(super) violations: Vec<String>,
     /// Existing objects, by kind.
     pub(super) alive: HashMap<&'static str, i64>,
-    pub(super) events: VecDeque<u32>,
+    /// Each with the number of its port, or zero.
+    pub(super) events: VecDeque<(u32, u8)>,
     /// Both ends of the pipe that reports its events.
     pub(super) pipe: [RawFd; 2],
 }
@@ -117,14 +118,18 @@ impl Wire {
     }
 }
 
+pub(super) fn report_event(device: &mut FakeDevice, kind: u32, port: u8) {
+    device.events.push_back((kind, port));
+    // SAFETY: our own pipe.
+    unsafe { libc::write(device.pipe[1], [1u8].as_ptr().cast(), 1) };
+}
+
 pub(super) fn remove(wire: &mut Wire, device: usize) {
     let entry = &mut wire.devices[device];
     if std::mem::replace(&mut entry.removed, true) {
         return;
     }
-    entry.events.push_back(IBV_EVENT_DEVICE_FATAL);
-    // SAFETY: our own pipe.
-    unsafe { libc::write(entry.pipe[1], [1u8].as_ptr().cast(), 1) };
+    report_event(entry, IBV_EVENT_DEVICE_FATAL, 0);
     let numbers: Vec<u32> =
         wire.queue_pairs.iter().filter(|(_, qp)| qp.device == device).map(|(number, _)| *number).collect();
     for number in numbers {
