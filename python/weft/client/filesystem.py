@@ -232,23 +232,23 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         if (copied := _copied.get()) is not None:
             copied.append((source, target, found["hash"]))
 
-    def copy(self, path1: Any, path2: Any, recursive: bool = False, **options: Any) -> None:
+    def copy(self, path1: Any, path2: Any, *arguments: Any, **options: Any) -> None:
         """Copy files. A name such as `a[1].csv` that exists stands for itself alone, also in `get` and `put`."""
         if _is_pattern(path1) and isinstance(path2, str) and self.isfile(path1):
             path1, path2 = [path1], [_target_of(path1, path2, is_folder=self.isdir(path2))]
-        super().copy(path1, path2, recursive=recursive, **options)
+        super().copy(path1, path2, *arguments, **options)
 
-    def get(self, rpath: Any, lpath: Any, recursive: bool = False, **options: Any) -> None:
+    def get(self, rpath: Any, lpath: Any, *arguments: Any, **options: Any) -> None:
         """Copy files to this machine."""
         if _is_pattern(rpath) and isinstance(lpath, str) and self.isfile(rpath):
             rpath, lpath = [rpath], [_target_of(rpath, lpath, is_folder=Path(lpath).is_dir())]
-        super().get(rpath, lpath, recursive=recursive, **options)
+        super().get(rpath, lpath, *arguments, **options)
 
-    def put(self, lpath: Any, rpath: Any, recursive: bool = False, **options: Any) -> None:
+    def put(self, lpath: Any, rpath: Any, *arguments: Any, **options: Any) -> None:
         """Copy files of this machine into the cluster."""
         if _is_pattern(lpath) and isinstance(rpath, str) and Path(lpath).is_file():
             lpath, rpath = [lpath], [_target_of(lpath, rpath, is_folder=self.isdir(rpath))]
-        super().put(lpath, rpath, recursive=recursive, **options)
+        super().put(lpath, rpath, *arguments, **options)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any) -> None:
         """Rename files; with `recursive`, all in a folder. What was not copied stays.
@@ -400,16 +400,20 @@ class _NewObject(io.BufferedRandom):
             self.flush()
             if self._failed:
                 return
-            if not self._is_stored_when_closed:
-                self._waiting = os.dup(self.fileno())
-                return
             if error is not None and error is not before and _is_leaving_with_statement(error):
                 self._fail(error)
+            elif not self._is_stored_when_closed:
+                self._waiting = os.dup(self.fileno())
             elif sys.is_finalizing():
                 # Python has stopped imports and threads. Before that, a text file around this one still had data.
                 report_loss(f"weft://{self._name} was not stored, because it was still open at exit; close it first")
             else:
                 self._store(self.fileno())
+        except Exception as failure:
+            # Python sets this when it collects an open file, and ignores errors. fsspec's compressors leave each open.
+            if not getattr(self, "_finalizing", False):
+                raise
+            report_loss(f"weft://{self._name} was not stored: {type(failure).__name__}: {failure}")
         finally:
             super().close()
 
@@ -424,6 +428,7 @@ class _NewObject(io.BufferedRandom):
 
     def discard(self) -> None:
         """Forget what was written, because the transaction has failed."""
+        self._failed = True
         if self._waiting is not None:
             os.close(self._waiting)
             self._waiting = None

@@ -331,6 +331,12 @@ def test_recursive_cat_returns_the_files_as_the_source_does(pool: Pool, tmp_path
     assert cached(pool).cat(str(tmp_path), recursive=True) == {f"{tmp_path}/folder/file": b"1"}
 
 
+def test_get_file_takes_the_positional_arguments_of_fsspec(pool: Pool, file: Path, tmp_path: Path) -> None:
+    with (tmp_path / "copy").open("wb") as copy:
+        cached(pool).get_file(str(file), None, fsspec.Callback(), copy)
+    assert (tmp_path / "copy").read_bytes() == CONTENT
+
+
 def test_libraries_read_through_it_and_cannot_write(pool: Pool, tmp_path: Path) -> None:
     import pandas as pd  # `make test` imports this file without these packages.
     import pyarrow.dataset

@@ -278,6 +278,53 @@ def test_file_that_is_open_at_the_end_of_its_transaction_shares_the_outcome() ->
 
 
 @pytest.mark.usefixtures("weft_addresses")
+def test_transaction_omits_text_file_that_an_exception_left() -> None:
+    system = fsspec.filesystem("weft")
+    with system.transaction, contextlib.suppress(KeyError), system.open("left/half", "w") as half:
+        half.write("1")
+        raise KeyError
+    assert not system.exists("left/half")
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_file_that_is_closed_after_its_failed_transaction_keeps_no_descriptor() -> None:
+    system = fsspec.filesystem("weft")
+    with contextlib.suppress(KeyError), system.transaction:
+        dropped = system.open("left/dropped", "wb")
+        raise KeyError
+    scratch = Path(f"/proc/self/fd/{dropped.fileno()}").readlink()
+    dropped.close()
+    assert scratch not in [one.resolve() for one in Path("/proc/self/fd").iterdir()]
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
+def test_compressed_file_that_cannot_be_stored_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    system = fsspec.filesystem("weft")
+    losses: list[str] = []
+    monkeypatch.setattr("weft.client.filesystem.report_loss", losses.append)
+    with system.open("left/packed", "xb", compression="bz2") as packed:
+        packed.write(b"second")
+        system.pipe_file("left/packed", b"first")
+    [loss] = losses
+    assert "weft://left/packed was not stored" in loss
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_copies_take_the_positional_arguments_of_fsspec(tmp_path: Path) -> None:
+    system, callback = fsspec.filesystem("weft"), fsspec.Callback()
+    (tmp_path / "from" / "deep").mkdir(parents=True)
+    for name in ("a", "b", "deep/c"):
+        (tmp_path / "from" / name).write_bytes(b"1")
+    system.put(str(tmp_path / "from"), "places/put", True, callback, 2)
+    system.copy("places/put/", "places/copy/", True, 1, "raise")
+    system.get("places/put/", f"{tmp_path}/got/", True, callback, 1)
+    assert system.find("places/put") == ["places/put/a", "places/put/b", "places/put/deep/c"]
+    assert system.find("places/copy") == ["places/copy/a", "places/copy/b"]
+    assert sorted(one.name for one in (tmp_path / "got").iterdir()) == ["a", "b"]
+
+
+@pytest.mark.usefixtures("weft_addresses")
 @pytest.mark.parametrize("call", ["pipe_file", "put_file"])
 def test_mode_create_keeps_a_file_that_came_meanwhile(one_node: ObjectCluster, tmp_path: Path, call: str) -> None:
     system, name = fsspec.filesystem("weft"), f"created/{call}"

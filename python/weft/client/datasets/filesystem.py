@@ -154,9 +154,11 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
         """The bytes of a file, or a slice of them."""
         return self._call("cat_file", path, options, start=start, end=end)
 
-    def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, **options: Any) -> None:
+    def get_file(
+        self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **options: Any
+    ) -> None:
         """Copy a file to a local path or into an open file."""
-        self._call("get_file", rpath, options, options.pop("outfile", None) or lpath, callback=callback)
+        self._call("get_file", rpath, options, outfile or lpath, callback=callback)
 
     def invalidate_cache(self, path: str | None = None) -> None:  # noqa: ARG002
         """Show the current listings and attributes of all paths, unless the source is immutable."""
