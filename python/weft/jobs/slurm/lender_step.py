@@ -21,6 +21,8 @@ _OF_PROGRAM: Final = re.compile(
         # Their executable, input and output
         | BCAST | COMPRESS | SEND_LIBS | SRUN_MULTI | EXPORT_ENV | INPUT | OUTPUT | ERROR | STDINMODE | STDOUTMODE
         | STDERRMODE | OPEN_MODE | LABELIO | UNBUFFEREDIO | PTY
+        # It means --verbose, which srun refuses together with --quiet.
+        | DEBUG
         # When they start and are stopped
         | DEPENDENCY | TIMELIMIT | SIGNAL | KILL_BAD_EXIT | OOM_KILL_STEP | WAIT
     )(_|$)""",
