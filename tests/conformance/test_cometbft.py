@@ -151,6 +151,22 @@ async def test_the_proposer_of_a_rejected_block_is_blamed(kind, tmp_path):
         assert [one.blamed for one in members.applications] == [{3}, {3}, {3}, set()]
 
 
+async def test_a_member_syncs_until_it_has_reached_another(kind, tmp_path):
+    if kind == "fake":
+        pytest.skip("the fake catches up at once")
+    async with Members(kind, tmp_path) as members:
+        await until(lambda: not any(one.is_syncing for one in members.processes.values()))
+        for number in range(4):
+            await members.stop(number)
+        members.start(0)
+        while not await members.processes[0].broadcast(b"alone"):  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        await asyncio.sleep(1.5)
+        assert members.processes[0].is_syncing
+        members.start(1)
+        await until(lambda: not members.processes[0].is_syncing)
+
+
 async def test_two_members_wait_for_a_third(kind, tmp_path):
     async with Members(kind, tmp_path) as members:
         await members.stop(3)

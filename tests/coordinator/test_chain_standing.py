@@ -24,13 +24,14 @@ CASES = {
     "a liar that hides": ([{"lying": {3}}, {"lying": {3}}, {}, None], {3: "false blocks"}, 0),
     "a clock that is reported falsely": ([{"mistimed": {3}}, {"mistimed": {3}}, {}, {}], {3: "wrong clock"}, 0),
     "one that accuses all": ([{}, {"lying": {0, 2, 3}}, {}, {}], {1: "rejects valid blocks"}, 0),
+    "one that only fetches blocks": ([{}, {}, {"is_syncing": True, "height": 8}, {}], {}, 0),
     "no engine": ([{}, {}, {"has_failed_engine": True, "peer_count": 0}, {}], {2: "failing engine"}, 0),
 }
 
 
 @pytest.mark.parametrize(("said", "troubles", "failures_left"), CASES.values(), ids=CASES)
 def test_only_working_members_may_fail(said, troubles, failures_left):
-    common = HEALTHY | {"chain_id": CHAIN.chain_id, "mistimed": frozenset(), "lying": frozenset()}
+    common = HEALTHY | {"chain_id": CHAIN.chain_id, "is_syncing": False, "mistimed": frozenset(), "lying": frozenset()}
     states = [None if one is None else MemberState(member=number, **common | one) for number, one in enumerate(said)]
     status = judge_members(CHAIN, first_marks(CHAIN), states, states[0], term=1)
     assert {number: one.trouble for number, one in enumerate(status.members) if one.trouble} == troubles

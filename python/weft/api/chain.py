@@ -93,6 +93,7 @@ class MemberState(msgspec.Struct, frozen=True, kw_only=True):
     height: int
     peer_count: int
     is_writing: bool
+    is_syncing: bool
     has_failed_engine: bool
     now_ms: Count
     mistimed: frozenset[Count]

@@ -66,6 +66,7 @@ class FakeCometBft:
     """The `CometBft` of one process."""
 
     application: Application
+    is_syncing = False
     has_failed = False
 
     def __init__(self, network: FakeNetwork, member: int) -> None:

@@ -55,6 +55,11 @@ class LyingCometBft:
         return self._cometbft.peer_count
 
     @property
+    def is_syncing(self) -> bool:
+        """As `CometBft.is_syncing`."""
+        return self._cometbft.is_syncing
+
+    @property
     def has_failed(self) -> bool:
         """As `CometBft.has_failed`."""
         return self._cometbft.has_failed

@@ -1,4 +1,4 @@
-"""Judges which members of a chain work, from what each says. No single member can make another look faulty."""
+"""Judges which members of a chain work, from what each says. No single member's word is enough."""
 
 import statistics
 from collections.abc import Sequence
@@ -50,7 +50,7 @@ def _role(state: MemberState | None, height: int) -> MemberRole:
         return "offline"
     if state.peer_count == 0:
         return "disconnected"
-    if state.height < height - _BEHIND_MAX:
+    if state.is_syncing or state.height < height - _BEHIND_MAX:
         return "catching up"
     return "writer" if state.is_writing else "follower"
 

@@ -122,6 +122,7 @@ class WriterWatch:
             height=self._backend.height,
             peer_count=self._ports.cometbft.peer_count,
             is_writing=self._backend.writer.is_writing and not self.is_stuck,
+            is_syncing=self._ports.cometbft.is_syncing,
             has_failed_engine=self._ports.cometbft.has_failed,
             now_ms=self._clock.now_ms(),
             mistimed=self._suspects.mistimed,

@@ -48,6 +48,10 @@ class CometBft(Protocol):
         """How many other members it is connected to."""
 
     @property
+    def is_syncing(self) -> bool:
+        """Whether it only fetches blocks, as after each start. It does not vote then, however few it lacks."""
+
+    @property
     def has_failed(self) -> bool:
         """Whether its process has exited, and the next one does not respond yet."""
 

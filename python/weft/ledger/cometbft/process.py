@@ -24,6 +24,7 @@ _STARTS_MAX: Final = 3
 """So many failures in a row, each soon after the start, do not go away by themselves."""
 _STEADY_S: Final = 30.0
 _RESTART_S: Final = 1.0
+_SYNCING_S: Final = 0.1
 _PEERS_S: Final = 2.0
 """How often missing members are dialled. CometBFT's own pauses grow to hours during a long partition."""
 _LINE_BYTES_MAX: Final = 500
@@ -36,7 +37,7 @@ class CometBftProcess:
     """The CometBFT process of the member `own`, whose `home` has been written."""
 
     def __init__(self, program: str, home: Path, chain: Chain, own: ChainMember, log: Log) -> None:
-        self.peer_count, self.has_failed = 0, False
+        self.peer_count, self.is_syncing, self.has_failed = 0, True, False
         self._node_ids = [node_id(member) for member in chain.members]
         self._program, self._home, self._log = program, home, log
         self._others = [member for member in chain.members if member != own]
@@ -70,7 +71,7 @@ class CometBftProcess:
         self._near_home = f"/proc/self/fd/{descriptor}"
         (self._home / ABCI_SOCKET).unlink(missing_ok=True)
         server = await asyncio.start_unix_server(accept, f"{self._near_home}/{ABCI_SOCKET}")
-        jobs = self._supervise(), self._tend(application), self._find_signers(application, rejected)
+        jobs = self._supervise(), self._tend(application), self._watch_sync(), self._find_signers(application, rejected)
         tasks = [asyncio.create_task(job) for job in jobs]
         try:
             done, _ = await asyncio.wait([failure, *tasks], return_when=asyncio.FIRST_COMPLETED)
@@ -131,7 +132,7 @@ class CometBftProcess:
             assert process.stdout is not None
             cause = await _read_cause(process.stdout)
         finally:
-            self.peer_count = 0
+            self.peer_count, self.is_syncing = 0, True
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
             status = await process.wait()
@@ -149,6 +150,14 @@ class CometBftProcess:
             consensus = await rpc.call(f"{self._near_home}/{RPC_SOCKET}", "consensus_state", rpc.Consensus)
             if consensus is not None and (signer := consensus.signer_of(block_hash)) in self._node_ids:
                 application.blame(self._node_ids.index(signer))
+
+    async def _watch_sync(self) -> None:
+        """A process leaves block sync once, and never returns to it."""
+        while True:
+            if self.is_syncing:
+                status = await rpc.call(f"{self._near_home}/{RPC_SOCKET}", "status", rpc.Status)
+                self.is_syncing = status is None or status.sync_info.catching_up
+            await asyncio.sleep(_SYNCING_S if self.is_syncing else _RESTART_S)
 
     async def _tend(self, application: Application) -> None:
         """Dial the missing members, and prune the write-ahead log."""

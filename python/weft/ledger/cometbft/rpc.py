@@ -39,6 +39,16 @@ class Network(msgspec.Struct):
         return {peer.node_info.id for peer in self.peers or ()}
 
 
+class _SyncInfo(msgspec.Struct):
+    catching_up: bool
+
+
+class Status(msgspec.Struct):
+    """The result of `status`."""
+
+    sync_info: _SyncInfo
+
+
 class _Proposer(msgspec.Struct):
     address: str
 
