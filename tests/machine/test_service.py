@@ -13,6 +13,7 @@ from weft.config.machine_key import open_machine_key
 from weft.ledger.cometbft.program import find_program
 from weft.machine import service
 from weft.machine.service import SETTINGS_FILE, UNIT
+from weft.machine.supervisor import READY_S
 
 
 @pytest.fixture
@@ -121,3 +122,8 @@ def test_unit_escapes_specifiers_and_wildcards(tmp_path: Path) -> None:
     lines = service.unit(tmp_path / "ada's 100% [1]").splitlines()
     assert f'Environment="WEFT_DATA_DIR={tmp_path}/ada\'s 100%% [1]"' in lines
     assert f"EnvironmentFile=-{tmp_path}/ada's 100%% [[]1]/service.env" in lines
+
+
+def test_systemd_waits_for_a_slow_coordinator_and_a_slow_node(tmp_path: Path) -> None:
+    settings = dict(line.split("=", 1) for line in service.unit(tmp_path).splitlines() if "=" in line)
+    assert 2 * READY_S < int(settings.get("TimeoutStartSec", 90)) < service._COMMAND_S

@@ -23,6 +23,7 @@ from weft.machine.leaving import keep_region_memory, leave_cluster
 from weft.machine.lock import running_node, running_pid
 from weft.machine.rejoining import readmit
 from weft.machine.starting import start_in_background, warn_of_first_start
+from weft.machine.supervisor import READY_S
 from weft.model.constants import MIGRATION_S_MAX
 from weft.model.errors import Misconfigured
 from weft.model.escaping import environment_file_value, quote_word, unit_path, unit_pattern
@@ -32,7 +33,9 @@ UNIT: Final = "weft.service"
 SETTINGS_FILE: Final = "service.env"
 """In the data directory: the settings of the shell in which the service was installed."""
 _SYSTEM: Final = Path("/etc/systemd/system")
-_COMMAND_S: Final = 120.0
+_START_S: Final = 2 * READY_S + 30
+"""The coordinator and the node may both be slow. If systemd gives up first, it stops both."""
+_COMMAND_S: Final = _START_S + 30
 """Longer than systemd waits for a service to start or to end."""
 
 
@@ -161,6 +164,7 @@ Restart=on-failure
 RestartSec=5
 KillMode=mixed
 OOMPolicy=continue
+TimeoutStartSec={_START_S:.0f}
 TimeoutStopSec={MIGRATION_S_MAX + DOWN_S:.0f}
 LimitNOFILE=262144
 NoNewPrivileges=yes
