@@ -16,6 +16,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner, Result
 
+from harness.ports import free_port
 from weft import config
 from weft.api.nodes import NodeMemoryInfo
 from weft.cli.__main__ import weft
@@ -171,6 +172,11 @@ def test_up_tells_that_shell_names_another_coordinator(
     monkeypatch.setenv("WEFT_COORDINATOR", variable)
     describe(tmp_path, config.MachineSettings())
     assert ("in this shell look for a coordinator at" in capsys.readouterr().out) == is_told
+
+
+def test_up_tells_that_its_coordinator_is_still_starting(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    describe(tmp_path, config.MachineSettings(port=free_port()))
+    assert "The coordinator does not respond yet" in capsys.readouterr().out
 
 
 def test_join_names_host_without_address(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -46,3 +46,13 @@ async def test_slow_node_does_not_stop_the_coordinator(tmp_path, monkeypatch):
     finally:
         stop.set()
         await running
+
+
+async def test_slow_coordinator_that_fails_before_the_node_is_ready_gives_its_error(tmp_path, monkeypatch):
+    (tmp_path / "stays.py").write_text("import signal; signal.pause()")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setattr(supervising, "READY_S", 1)
+    parts = [Part("coordinator", ("stays",), "listening"), Part("node", ("stays",), "lending")]
+    supervisor, stop = Supervisor(parts, lambda _: None), asyncio.Event()
+    with pytest.raises(CommandFailed, match="the coordinator failed to start"):
+        await supervisor.run(stop, stop.set, lambda _: supervisor._children[0].terminate())

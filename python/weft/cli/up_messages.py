@@ -88,6 +88,8 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
             "journal, it starts when that responds."
         )
         return
+    if failure is not None and role_at(own_url) is None:
+        click.echo(f"The coordinator does not respond yet; {directory / LOG_FILE} shows its progress.")
     _warn_if_unreachable(directory, settings.url, name)
     # A batch job's log or a service's journal is not for the secret.
     invitation = invitation_lines(directory, settings) if sys.stdout.isatty() else [_ASK_TO_JOIN]

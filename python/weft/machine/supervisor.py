@@ -140,6 +140,9 @@ class Supervisor:
                     if child.process.returncode is not None:
                         raise
                     on_slow(f"{error.message} (it keeps starting)")
+            for child in children:
+                if not child.ready.is_set() and child.process.returncode is not None:
+                    raise await _start_failure(child)
             on_ready()
             for part in self._parts:
                 self._watch(part.name)
@@ -274,9 +277,14 @@ async def _is_ready(child: _Child, stopped: "asyncio.Task[bool]", ready_s: float
         if stopped.done() or ready.done():
             return not stopped.done()
         if ended.done():
-            await child.ended()
-            raise CommandFailed(f"the {child.part.name} failed to start: {child.last_line}")
+            raise await _start_failure(child)
         raise CommandFailed(f"the {child.part.name} is not ready after {ready_s:.0f} s; last output: {child.last_line}")
     finally:
         ready.cancel()
         ended.cancel()
+
+
+async def _start_failure(child: _Child) -> CommandFailed:
+    """The error for a part that has exited before it was ready."""
+    await child.ended()
+    return CommandFailed(f"the {child.part.name} failed to start: {child.last_line}")
