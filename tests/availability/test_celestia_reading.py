@@ -184,3 +184,18 @@ def test_heights_that_an_earlier_version_read_count_only_when_pruned(tmp_path: P
         assert (await scan_all(stage.layer))[0] == [b"pruned", b"missed"]
 
     run(tmp_path, scenario)
+
+
+def test_blob_put_again_for_a_missing_block_leaves_its_height_read(tmp_path: Path) -> None:
+    async def scenario(stage: CelestiaStage) -> None:
+        lost = (await stage.layer.put(b"one")).height
+        await stage.layer.put(b"two")
+        await scan_all(stage.layer)
+        stage.chain.missing.add(lost)
+        again = await stage.layer.put(b"one")
+        assert again.height > lost
+        assert await read_all(stage.layer) == [b"one", b"two", b"one"]
+        assert await stage.layer.put(b"one") == again
+        assert await stage.layer.without_archive().get(again.commitment) == b"one"
+
+    run(tmp_path, scenario)

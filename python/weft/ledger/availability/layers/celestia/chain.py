@@ -75,6 +75,13 @@ class Chain:
                 return 1
             raise failure(error) from error
 
+    async def lacks_block(self, height: int, deadline: Deadline) -> bool:
+        """Whether the node has a height's header, but not its block."""
+        try:
+            return await self._node.occupied([height], deadline.check()) == [None]
+        except CallFailed as error:
+            raise failure(error) from error
+
     async def walk(
         self, first: int, last: int, deadline: Deadline, *, completes: bool = True
     ) -> AsyncIterator[tuple[Sequence[Height], int]]:

@@ -174,7 +174,7 @@ class CelestiaLayer:
         location = location or await self._find(commitment)
         try:
             blob = await self._chain.get(location, self._deadline())
-        except BlobPruned:
+        except BlobMissing:
             # It may have been put again since.
             last = await self._archive.location_of(commitment, is_last=True)
             if last in (None, location):
@@ -287,6 +287,10 @@ class CelestiaLayer:
                 location = last
             if await self._is_there(location, deadline):
                 return location
+            if await self._chain.lacks_block(location.height, deadline):
+                # The blob is still in the chain, and if the archive forgot the height, no scan could pass it.
+                last = await self._archive.location_of(commitment, is_last=True)
+                return last if last is not None and await self._is_there(last, deadline) else None
             await self._archive.forget(location)
         return None
 
