@@ -5,6 +5,7 @@ import io
 import pytest
 
 from weft.ledger.cometbft import process
+from weft.ledger.cometbft.admission import STALL_S, Admission
 from weft.ledger.cometbft.wal import WalPruner
 from weft.model.errors import Failed
 from weft.runtime.telemetry import Log
@@ -39,3 +40,23 @@ def test_log_keeps_what_follows_the_last_block(tmp_path):
     assert prune(9) == ["wal", "wal.1000"]
     assert prune(10) == ["wal", "wal.1000"]
     assert prune(11) == ["wal"]
+
+
+def test_stalled_sync_tries_each_connected_peer_alone():
+    admission = Admission("abc")
+
+    def admitted():
+        return "".join(one for one in "abcd" if one in admission)
+
+    def stalls(connected, height=5, later_height=5):
+        assert not admission.needs_restart(height, connected, 0)
+        return admission.needs_restart(later_height, connected, STALL_S)
+
+    assert not stalls(""), "a restart finds no more peers"
+    assert not stalls("ac", later_height=6)
+    assert admitted() == "abc"
+    for connected, following in (("ac", "c"), ("", "a"), ("a", "abc"), ("bc", "c")):
+        assert stalls(connected)
+        assert admitted() == following
+    admission.end_sync()
+    assert admitted() == "abc"

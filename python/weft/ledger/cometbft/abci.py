@@ -6,7 +6,7 @@ this needs no protobuf library.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Container, Sequence
 from enum import IntEnum
 from typing import Any, Final
 
@@ -20,7 +20,7 @@ APP_HASH: Final = b"weft"
 _VARINT, _BYTES = 0, 2
 _VARINT_BYTES_MAX: Final = 10
 _ACCEPT, _REJECT = 1, 2
-_ID_FILTER: Final = b"/p2p/filter/id/"
+_ID_FILTER: Final = "/p2p/filter/id/"
 
 
 class _Method(IntEnum):
@@ -44,10 +44,10 @@ class AbciService:
     """
 
     def __init__(
-        self, application: Application, peer_ids: Collection[str], on_rejected: Callable[[bytes], None]
+        self, application: Application, peer_ids: Container[str], on_rejected: Callable[[bytes], None]
     ) -> None:
         self._application, self._on_rejected = application, on_rejected
-        self._peer_ids = {peer_id.encode() for peer_id in peer_ids}
+        self._peer_ids = peer_ids
         self._block: Sequence[bytes] = ()
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -75,7 +75,7 @@ class AbciService:
             case _Method.INIT_CHAIN:
                 return [(3, APP_HASH)]
             case _Method.QUERY:
-                path = b"".join(_strings(request, 2))
+                path = b"".join(_strings(request, 2)).decode(errors="replace")
                 return [(1, path.startswith(_ID_FILTER) and path.removeprefix(_ID_FILTER) not in self._peer_ids)]
             case _Method.CHECK_TX:
                 check = application.keep if any(request[2]) else application.admit

@@ -11,6 +11,7 @@ from typing import Final
 
 from weft.ledger.cometbft import rpc
 from weft.ledger.cometbft.abci import AbciService
+from weft.ledger.cometbft.admission import Admission
 from weft.ledger.cometbft.home import ABCI_SOCKET, RPC_SOCKET, dialled_by, node_id, peer_address
 from weft.ledger.cometbft.interface import Application
 from weft.ledger.cometbft.wal import WalPruner
@@ -40,7 +41,9 @@ class CometBftProcess:
         self.peer_count, self.is_syncing, self.has_failed = 0, True, False
         self._node_ids = [node_id(member) for member in chain.members]
         self._program, self._home, self._log = program, home, log
-        self._others = [member for member in chain.members if member != own]
+        self._admission = Admission([node_id(member) for member in chain.members if member != own])
+        self._process: asyncio.subprocess.Process | None = None
+        self._is_stalled = False
         self._dialled = dialled_by(chain, own)
         self._near_home = str(home)
         self._connections: set[asyncio.Task[None]] = set()
@@ -53,7 +56,7 @@ class CometBftProcess:
             with contextlib.suppress(asyncio.QueueFull):
                 rejected.put_nowait(block_hash)
 
-        service = AbciService(application, [node_id(member) for member in self._others], on_rejected)
+        service = AbciService(application, self._admission, on_rejected)
         failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -96,6 +99,11 @@ class CometBftProcess:
         while True:
             began_s = now_s()
             cause = await self._run_once()
+            if self._is_stalled:
+                self._is_stalled = False
+                self._log.warning("cometbft's block sync has stalled, and is restarted with other peers")
+                await self._finish_calls()
+                continue
             self.has_failed = True
             failures = 1 if now_s() - began_s > _STEADY_S else failures + 1
             if failures == _STARTS_MAX:
@@ -116,7 +124,7 @@ class CometBftProcess:
         """Run the process until it fails; returns why. It is always killed, since it must survive a crash anyway."""
         (self._home / RPC_SOCKET).unlink(missing_ok=True)
         try:
-            process = await asyncio.create_subprocess_exec(
+            process = self._process = await asyncio.create_subprocess_exec(
                 *(self._program, "start", "--home", "."),
                 cwd=self._home,
                 env={},  # Variables that begin with CMT or TM would override the configuration.
@@ -159,16 +167,26 @@ class CometBftProcess:
                 self.is_syncing = status is None or status.sync_info.catching_up
             await asyncio.sleep(_SYNCING_S if self.is_syncing else _RESTART_S)
 
+    def _end_stall(self, height: int, connected: set[str]) -> None:
+        if not self.is_syncing:
+            self._admission.end_sync()
+        elif self._admission.needs_restart(height, connected, asyncio.get_running_loop().time()):
+            assert self._process is not None, "it has responded"
+            self._is_stalled = True
+            with contextlib.suppress(ProcessLookupError):
+                self._process.kill()
+
     async def _tend(self, application: Application) -> None:
-        """Dial the missing members, and prune the write-ahead log."""
+        """Dial the missing members, end a stalled sync, and prune the write-ahead log."""
         path, pruner = f"{self._near_home}/{RPC_SOCKET}", WalPruner(self._home)
         while True:
             network = await rpc.call(path, "net_info", rpc.Network)
+            connected = set() if network is None else network.peer_ids
+            self.peer_count = len(connected)
             if network is not None:  # It responds only after it has replayed its blocks to the application.
                 self.has_failed = False
                 pruner.prune(application.height)
-            connected = set() if network is None else network.peer_ids
-            self.peer_count = len(connected)
+                self._end_stall(application.height, connected)
             missing = [peer_address(member) for member in self._dialled if node_id(member) not in connected]
             if network is not None and missing:
                 await rpc.call(
