@@ -17,6 +17,7 @@ mod channel;
 mod connection;
 mod driver;
 mod handshake;
+mod libfabric;
 mod pipes;
 mod plugin;
 mod ring;

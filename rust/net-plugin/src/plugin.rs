@@ -9,8 +9,8 @@ use weft_cuda::Gpu;
 use weft_sys::fork::Process;
 use weft_sys::lock::MutexExt;
 
-use crate::PluginError;
 use crate::abi::{self, Properties, Table, check, text};
+use crate::{PluginError, libfabric};
 
 /// Names the plugin's library.
 pub const LIBRARY_VARIABLE: &str = "WEFT_NET_PLUGIN";
@@ -65,11 +65,19 @@ impl Plugin {
         let named = variable(LIBRARY_VARIABLE);
         let is_named = named.is_some();
         let library = named.or_else(|| variable(UCCL_VARIABLE)).unwrap_or_else(|| UCCL_DEFAULT.to_owned());
+        let had_libfabric = libfabric::is_loaded();
         let (table, version) = open(&library)?;
+        if !had_libfabric && libfabric::is_loaded() {
+            libfabric::save_no_messages();
+        }
         initialize(table)?;
         let devices = usable_devices(table, version, variable(DEVICE_VARIABLE).as_deref())?;
         // SAFETY: the table's name is a C string.
-        Ok(Self { table, version, name: unsafe { text(table.name) }, library, is_named, devices })
+        let name = unsafe { text(table.name) };
+        for device in &devices {
+            libfabric::check_device(&name, &device.name, variable("FI_TCP_MAX_SAVED").as_deref())?;
+        }
+        Ok(Self { table, version, name, library, is_named, devices })
     }
 
     /// The plugin's own name. Only plugins of the same name are connected.
