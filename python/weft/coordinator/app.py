@@ -586,13 +586,9 @@ class Coordinator:
             self._judge,
         )
 
-    def _handlers(self) -> Iterable[object]:
-        """The handlers of all routes. Each has a method for every operation that it answers, under the same name."""
-        writer, beats, changes = self.writer, self._beats, self._changes
-        observations, reachability, faults = self._observations, self._reachability, self._faults
-        receipts = ReceiptHandlers(writer, self._receipts, self._roster, changes)
-        layers = AvailabilityHandlers(
-            writer,
+    def _layer_handlers(self, receipts: ReceiptHandlers) -> AvailabilityHandlers:
+        return AvailabilityHandlers(
+            self.writer,
             self.availability,
             self._clock,
             self._options.availability.acknowledgement,
@@ -600,12 +596,18 @@ class Coordinator:
             self._sees_writer,
             receipts.certify,
             self._find_write_trouble,
-            partial(self._watched.refresh, writer, self.availability),
+            partial(self._watched.refresh, self.writer, self.availability),
         )
+
+    def _handlers(self) -> Iterable[object]:
+        """The handlers of all routes. Each has a method for every operation that it answers, under the same name."""
+        writer, beats, changes = self.writer, self._beats, self._changes
+        observations, reachability, faults = self._observations, self._reachability, self._faults
+        receipts = ReceiptHandlers(writer, self._receipts, self._roster, changes)
+        layers = self._layer_handlers(receipts)
         caches = CacheHandlers(writer, beats, self.metrics, self._clock)
+        chain = ChainHandlers(self.member, self.metrics)
         engines = self._dispatching.engines
-        chain = ChainHandlers(self.member)
-        chain.register(self.metrics)
         TroubleMetrics(writer, beats, self._judge, faults, observations, engines).register(self.metrics)
         self._overview = OverviewHandlers(
             writer,

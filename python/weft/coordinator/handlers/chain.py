@@ -1,7 +1,5 @@
 """The HTTP handlers of a chain's routes."""
 
-from dataclasses import dataclass
-
 from weft.api.chain import ChainStatus, MemberInfo, MemberState
 from weft.api.server import Call
 from weft.coordinator.chain.member import Member
@@ -9,11 +7,14 @@ from weft.model.errors import ChainNotFound
 from weft.runtime.telemetry import Labels, Metrics
 
 
-@dataclass
 class ChainHandlers:
-    """`_member` is None without a chain."""
+    """`member` is None without a chain."""
 
-    _member: Member | None
+    def __init__(self, member: Member | None, metrics: Metrics) -> None:
+        self._member = member
+        metrics.gauges(
+            "weft_member_faulty", "A member of the chain that does not work.", ("member", "reason"), self._faulty
+        )
 
     async def show_chain(self, _: Call) -> ChainStatus:
         """GET /chain."""
@@ -31,12 +32,6 @@ class ChainHandlers:
         """The members as the writer has last seen them. Empty on a follower, and without a chain."""
         status = None if self._member is None else self._member.status
         return [] if status is None else status.members
-
-    def register(self, metrics: Metrics) -> None:
-        """Add the gauge of the members that do not work."""
-        metrics.gauges(
-            "weft_member_faulty", "A member of the chain that does not work.", ("member", "reason"), self._faulty
-        )
 
     def _faulty(self) -> dict[Labels, float]:
         return {(one.address, one.trouble or one.role): 1 for one in self.last_seen() if not one.works}
