@@ -14,7 +14,6 @@ import fsspec
 import pytest
 
 import weft
-from harness.waiting import wait_until
 from tests.process.object_cluster import DEADLINE_S, ObjectCluster, object_cluster, sha256_of
 from tests.process.objects.test_objects import content_of
 from weft.client.filesystem import WeftFileSystem
@@ -416,9 +415,8 @@ def test_shell_completion_offers_names_and_nodes(one_node: ObjectCluster) -> Non
         )
         return [line.partition(",")[2] for line in completed.stdout.splitlines()]
 
-    # Completion offers nothing if the coordinator takes over half a second.
-    assert wait_until(lambda: offered("weft get comp", 2)) == ["complete/me"]
-    assert wait_until(lambda: offered("weft node drain ", 3)) == ["a"]
+    assert offered("weft get comp", 2) == ["complete/me"]
+    assert offered("weft node drain ", 3) == ["a"]
     assert offered("weft sta", 1) == ["status"]
 
 
