@@ -35,9 +35,10 @@ def _objects(cluster: Cluster, beginning: str) -> Iterable[str]:
         yield from (found.hash for found in cluster.ask(cluster.coordinator.objects(after=beginning, limit=20)).objects)
 
 
-_OF_REGIONS: Final = ("show", "seal", "unseal", "delete", "detach", "save")
+_OF_REGIONS: Final = ("show", "seal", "unseal", "detach", "save")
 _COMPLETED: Final[Mapping[tuple[str, ...], tuple[str, Source]]] = {
     **{("region", command): ("name", _regions) for command in _OF_REGIONS},
+    ("region", "delete"): ("names", _regions),
     ("save",): ("name", _regions),
     ("region", "copy"): ("source", _regions),
     ("node", "drain"): ("node_id", _nodes),
