@@ -28,7 +28,7 @@ def test_half_flushed_region_is_refused_until_it_is_salvaged(pool: Pool, replica
     for refused in (region.seal, lambda: region.attach("exclusive")):
         with pytest.raises(errors.RegionNotReady, match=r"ended during a flush.*salvage=True"):
             refused()
-    assert "damaged" in pool.command("region", "list").output
+    assert "│ lost" in pool.command("region", "list").output
 
     with region.attach("exclusive", salvage=True) as memory:
         assert memory.interrupted_flush
