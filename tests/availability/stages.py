@@ -430,6 +430,8 @@ class CelestiaStage:
 
     async def damage(self, commitment: Commitment) -> None:
         """Make the node return other bytes, and change the archive's file."""
+        if self.layer._archiving is not None:  # It may have fetched the intact blob, and would restore the file.
+            await self.layer._archiving
         location = await self.layer._archive.location_of(commitment)
         assert location is not None
         self.change_blob(location.height, location.mark)
