@@ -244,7 +244,7 @@ impl Evictor {
                 };
                 let content = staging.page(from.slot, index);
                 match move_or_copy(self.target.installer(), address, content, || self.target.pagemap().as_ref()) {
-                    Err(Halt { why: Why::Changing, .. }) => {}
+                    Err(halt) if is_temporary(&halt.why) => {}
                     moved => {
                         in_flight.stay(page);
                         if moved.is_ok() {
@@ -258,6 +258,15 @@ impl Evictor {
                 self.target.await_change(&mut tries);
             }
         }
+    }
+}
+
+/// Whether to try again. Staging may have the only copy of a page, so it keeps the page while memory is short.
+fn is_temporary(why: &Why) -> bool {
+    match why {
+        Why::Changing => true,
+        Why::Failed(error) => error.kind() == io::ErrorKind::OutOfMemory,
+        _ => false,
     }
 }
 
@@ -304,6 +313,13 @@ mod tests {
 
     use super::*;
     use crate::page_operations::SameProcess;
+
+    #[test]
+    fn page_stays_in_staging_while_memory_is_short() {
+        assert!(is_temporary(&Why::Failed(io::Error::from_raw_os_error(libc::ENOMEM))));
+        assert!(!is_temporary(&Why::Failed(io::Error::from_raw_os_error(libc::EINVAL))));
+        assert!(!is_temporary(&Why::Exited));
+    }
 
     #[test]
     fn move_that_the_kernel_repeats_has_succeeded() {
