@@ -28,6 +28,9 @@ REPORTS_LAG_S = 15.0
 FAILURES = ("Killed", "weft: the coordinator at", "weft: bob has a quota")
 """How the output of each command that is meant to fail begins."""
 JOIN = re.compile(r"--join (\S+)")
+HIDE = 'mount -t proc -o hidepid=2,gid=65533 proc /proc && exec setpriv --bounding-set -sys_ptrace "$@"'
+HIDING_OTHER_USERS = ("unshare", "--mount", "sh", "-c", HIDE, "sh")
+"""A first `weft up` warns of another user's node on its machine, and a parallel test may run one."""
 
 
 def limit_memory(terminal: Terminal, size_bytes: int, stack: ExitStack) -> None:
@@ -65,6 +68,8 @@ def replay(guide: Path, folder: Path) -> Iterator[tuple[Step, int, str]]:
     names = ["ada", "bob", *(["eve"] if "[eve]$" in text else [])]
     # A machine's own /sys has no cgroups, and `weft run` finds its limit there.
     wrapper = ("nsenter", f"--mount=/proc/{os.getpid()}/ns/mnt", "--wd=.") if guide.stem == "run" else ()
+    if guide.stem in WITHOUT_CLUSTER:
+        wrapper = HIDING_OTHER_USERS
     with ExitStack() as stack, machines(folder, *names) as hosts, terminals(hosts, wrapper) as typed_at:
         invitation = ""
         if guide.stem not in WITHOUT_CLUSTER:

@@ -45,14 +45,12 @@ class Step:
     def matches(self, output: str) -> bool:
         """Whether the output is the one shown. Spacing and the widths of tables are ignored.
 
-        So are warnings about stalls, which a job gets once a busy machine has made it take 30 s, and about the
-        cluster of another user, which a parallel test may run: simulated machines see all processes.
+        So are warnings about stalls, which a job gets once a busy machine has made it take 30 s.
         """
         period = "the last 30 s" if "was stalled" in self.shown else r"(the last 30 s|its ([3-9]\d|\d{3,})\.\d s)"
         output = re.sub(
             rf"^weft: \S+ was stalled on memory for \d+% of {period}\. .*\n", "", output, flags=re.MULTILINE
         )
-        output = re.sub(r"^weft: this starts a second cluster, .* runs on this machine as user .*\n", "", output)
 
         def normalize(text: str) -> str:
             if self.numbers_vary:
