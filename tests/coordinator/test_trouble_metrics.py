@@ -3,6 +3,7 @@
 import re
 import shutil
 import subprocess
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from tests.api_client import ApiClient, FakeLender
 from tests.coordinator.test_follower_health import LEASE_MS, SharedJournal, start_coordinator
 from weft.coordinator.handlers.metrics import WRITER_ONLY
 from weft.model.stripes import STRIPE_BYTES
+from weft.testing import Cluster
 
 DOCS = Path(__file__).parents[2] / "docs"
 RULE_TESTS = Path(__file__).with_name("alert_tests.yml")
@@ -101,11 +103,20 @@ async def test_only_the_writer_exports_what_heartbeats_report() -> None:
         journal.is_down = False
 
 
-async def test_rules_use_existing_metrics_and_are_tested_and_documented(client: ApiClient) -> None:
+@pytest.fixture
+def metrics_of_member() -> str:
+    with closing(Cluster(1, agents=0, members=4)) as cluster:
+        cluster.start()
+        assert cluster.loop.run_until(lambda: cluster.host.state and cluster.host.coordinator.writer.is_leader, 30)
+        return cluster.host.coordinator.metrics.text()
+
+
+async def test_rules_use_existing_metrics_and_are_tested_and_documented(
+    client: ApiClient, metrics_of_member: str
+) -> None:
     rules = (DOCS / "alerts.yml").read_text()
-    known = set(re.findall(r"# HELP (\w+)", client.coordinator.metrics.text()))
-    # Only a member of a chain has this one. tests/process/chain/test_lies.py reads it.
-    assert set(re.findall(r"weft_\w+", rules)) - known == {"weft_proposals_rejected_total"}
+    known = set(re.findall(r"# HELP (\w+)", client.coordinator.metrics.text() + metrics_of_member))
+    assert set(re.findall(r"weft_\w+", rules)) <= known
     assert [prefix for prefix in WRITER_ONLY if not any(name.startswith(prefix) for name in known)] == []
     for path in (RULE_TESTS, DOCS / "reference" / "nodes.md"):
         assert set(re.findall(r"Weft[A-Z]\w+", path.read_text())) == set(re.findall(r"alert: (\w+)", rules))
