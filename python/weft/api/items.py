@@ -114,7 +114,7 @@ class ItemAtRisk(msgspec.Struct, frozen=True, kw_only=True):
 class MachineRisk(msgspec.Struct, frozen=True, kw_only=True):
     """What would be lost if a machine failed now, with the first of those items and objects.
 
-    `summary` says that in a sentence. `verdict` is `unknown` while other machines have not reported yet.
+    `summary` describes the loss. `verdict` is `unknown` while other machines have not reported yet.
     """
 
     node_id: str

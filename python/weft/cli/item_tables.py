@@ -42,7 +42,7 @@ def risk_table(risks: Sequence[MachineRisk]) -> Table:
 
 
 def _last_use(item: Item) -> str:
-    """A program that goes on reading an array is noticed only once an hour."""
+    """Continued reads of an array are recorded only once an hour."""
     if item.holders:
         return "in use"
     if item.idle_ms is None:

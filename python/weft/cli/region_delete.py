@@ -53,7 +53,7 @@ def delete_regions(
     if user == "" or not (names or user or unused_ms):
         raise click.UsageError("say what to delete: one or more names, --user USER, or --unused-for TIME")
     items, is_filtered = _select(cluster, names, user, unused_ms), bool(user or unused_ms)
-    # Whoever types a name knows what it is, even if no owner was reported.
+    # An item without an owner needs no confirmation if the user has named it.
     foreign = [item for item in items if item.owner != own_user() and (item.owner or not names)]
     if not as_json and not items:
         click.echo("nothing matches; `weft region list` shows the owners and last uses")

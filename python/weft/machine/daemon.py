@@ -50,7 +50,7 @@ class Starter:
         return self._descriptor is not None
 
     def notify(self, notice: str) -> None:
-        """Have it print a notice, and go on waiting."""
+        """Have it print a notice, and continue to wait."""
         if self._descriptor is not None:
             with contextlib.suppress(OSError):
                 os.write(self._descriptor, json.dumps([notice]).encode() + b"\n")

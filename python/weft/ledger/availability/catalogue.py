@@ -139,7 +139,7 @@ async def survey_layers(
 ) -> Survey:
     """List the clusters whose logs are in layers. There are several if a new one began after a disk was lost.
 
-    If a read fails and `pause_after` returns, the search goes on where it was.
+    If a read fails and `pause_after` returns, the search resumes.
     """
     catalogue, found = Catalogue((publisher,), looked=looked), dict[ClusterId, FoundLog]()
     for layer in layers:

@@ -78,7 +78,7 @@ const connect = async () => {
   } catch (error) {
     ending = error;
   }
-  // Whoever aborted the stream has decided what follows.
+  // The caller that aborted the stream has decided what follows.
   if (!signal.aborted) disconnect(ending);
 };
 

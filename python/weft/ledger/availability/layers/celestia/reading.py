@@ -1,7 +1,7 @@
 """Copies blocks from the node into the archive: this cluster's blobs, and the number of others.
 
 A height counts as read only if the node had its block. Each answer is recorded as it arrives, so a reader that fails,
-times out or restarts goes on where it was. A node works through the calls of one request one by one, so several
+times out or restarts resumes. A node works through the calls of one request one by one, so several
 requests are sent at once.
 """
 
@@ -154,7 +154,7 @@ class BlockReader:
         return ours, Others(height, len(blobs) - len(ours), list(keys))
 
     def _tell(self, reached: int, last: int) -> None:
-        """Log a read that takes long, whoever has asked for it."""
+        """Log a read that takes long, for any caller."""
         now_ms = self._clock.monotonic_ms()
         if reached == last:
             self._told_ms = None
