@@ -210,7 +210,7 @@ def begin(**location: str | None) -> None:
 
     A coordinator without a journal restores the log from its data availability layers. This command starts a new
     cluster instead. The old journal is renamed, and the old log stays in the layers. Run it before a new
-    cluster's first start on Celestia, with the same DA_ variables, to skip the search of a week of blocks.
+    cluster's first start on Celestia, with the coordinator's environment, to skip the search of a week of blocks.
     """
     _run_offline(["--begin-log"], location)
 
