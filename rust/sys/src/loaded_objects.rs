@@ -152,6 +152,16 @@ impl Object {
         self.base.wrapping_add(first.map_or(0, |header| header.p_vaddr as usize)) & !(kernel_page_bytes() - 1)
     }
 
+    /// The addresses of each executable segment.
+    pub fn code(&self) -> impl Iterator<Item = Range<usize>> {
+        // SAFETY: the headers are mapped as long as the object.
+        let segments = unsafe { &*self.headers }.iter().filter(|header| header.p_type == libc::PT_LOAD);
+        segments.filter(|header| header.p_flags & libc::PF_X != 0).map(|header| {
+            let start = self.base.wrapping_add(header.p_vaddr as usize);
+            start..start + header.p_filesz as usize
+        })
+    }
+
     /// The slots of its global offset table.
     pub fn imports(&self) -> impl Iterator<Item = Import<'_>> {
         let (names, symbols) = (self.value(DT_STRTAB), self.value(DT_SYMTAB));

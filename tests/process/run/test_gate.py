@@ -32,12 +32,15 @@ REMEDY = "vm.unprivileged_userfaultfd=1"
 EACH = 'for name in "$@"; do echo "case $name"; timeout -s KILL 100 "$0" $name; echo "status $?"; done'
 
 
+def build_cases(folder: Path, *more_flags: str) -> str:
+    flags = ["-O1", "-Wall", "-Werror", "-fexceptions", "-pthread", *more_flags]
+    subprocess.run(["cc", *flags, *sorted((PROGRAMS / "gate").glob("*.c")), "-lm", "-o", folder / "cases"], check=True)
+    return str(folder / "cases")
+
+
 @pytest.fixture(scope="module")
 def program(tmp_path_factory):
-    path = tmp_path_factory.mktemp("gate") / "cases"
-    flags = ["-O1", "-Wall", "-Werror", "-fexceptions", "-pthread"]
-    subprocess.run(["cc", *flags, *sorted((PROGRAMS / "gate").glob("*.c")), "-lm", "-o", path], check=True)
-    return str(path)
+    return build_cases(tmp_path_factory.mktemp("gate"))
 
 
 def natively(*command: str) -> list[str]:
@@ -88,9 +91,11 @@ def test_paging_starts_inside_every_kind_of_call(pool, tmp_path, seed):
 
 
 @pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace")
-def test_calls_on_files_do_not_trap_before_paging_starts(pool, program, tmp_path):
+@pytest.mark.parametrize("linkage", ["-fplt", "-fno-plt"])
+def test_calls_on_files_do_not_trap_before_paging_starts(pool, tmp_path, linkage):
     if "fsgsbase" not in Path("/proc/cpuinfo").read_text():
         pytest.skip("direct calls need the FSGSBASE instructions")
+    program = build_cases(tmp_path, linkage)
     trace = ["strace", "-o", str(tmp_path / "trace"), "-e", "trace=none", "-e", "signal=SIGSYS"]
     output_of(pool, "env", "JOB_FITS=1", *trace, program, "common_calls_on_files", local="2GiB")
     traps = Counter(re.findall(r"si_syscall=__NR_(\w+)", (tmp_path / "trace").read_text()))
@@ -105,6 +110,26 @@ def test_direct_calls_leave_hooks_in_place(pool, tmp_path):
     subprocess.run([*compile_, library, "-shared", "-DLIBRARY", f"-Wl,--version-script={versions}"], check=True)
     command = ["sh", "-c", '"$0"; "$0" slot; LD_PRELOAD="$LD_PRELOAD $1" "$0"', str(hooked), str(library)]
     assert output_of(pool, *command, local="2GiB") == natively(*command) == ["plain", "hooked", "hooked"]
+
+
+SAME_ADDRESS = """
+#include <dlfcn.h>
+#include <pthread.h>
+#include <unistd.h>
+static void *nothing(void *unused) { return unused; }
+int main(void) {
+    pthread_t thread;
+    if (pthread_create(&thread, 0, nothing, 0) || pthread_join(thread, 0)) return 1;
+    return write(1, (void *)write == dlsym(RTLD_DEFAULT, "write") ? "same\\n" : "new!\\n", 5) < 0;
+}
+"""
+
+
+def test_direct_calls_change_no_address_of_a_function(pool, tmp_path):
+    program = str(tmp_path / "compares")
+    compile_ = ["cc", "-D_GNU_SOURCE", "-fPIE", "-pie", "-fno-plt", "-pthread", "-xc", "-", "-ldl", "-o", program]
+    subprocess.run(compile_, input=SAME_ADDRESS, text=True, check=True)
+    assert output_of(pool, program, local="2GiB") == natively(program) == ["same"]
 
 
 OVERLAPPING_WRITES = """

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use libc::{SYS_close, SYS_fstat, SYS_lseek, SYS_newfstatat, SYS_openat, SYS_read, SYS_write};
 use weft_sys::loaded_objects::{self, Object, base_of};
 
+use super::slot_uses::only_called;
 use crate::{next_function, set_errno};
 
 const HERE: u64 = libc::AT_FDCWD as u64;
@@ -121,17 +122,28 @@ pub fn redirect() {
     });
     let own = base_of(redirect as *const c_void);
     loaded_objects::for_each(|object| {
-        for import in object.imports().filter(|import| object.base != own && import.is_call && !import.is_defined) {
-            let Some(found) = ALL.iter().find(|it| it.names.contains(&import.name)) else { continue };
-            // SAFETY: the slot is the object's, and gets a function that does the same.
-            unsafe {
-                let (bound, theirs) = (import.slot.read(), found.theirs.load(Ordering::Relaxed));
-                if theirs != 0 && (bound == theirs || is_unbound(object, bound)) {
-                    object.write(import.slot, found.ours as usize);
-                }
-            }
+        if object.base != own {
+            redirect_in(object);
         }
     });
+}
+
+fn redirect_in(object: &Object) {
+    let mut slots = Vec::new();
+    for import in object.imports().filter(|import| !import.is_defined) {
+        let Some(found) = ALL.iter().find(|it| it.names.contains(&import.name)) else { continue };
+        // SAFETY: the slot is the object's.
+        let (bound, theirs) = (unsafe { import.slot.read() }, found.theirs.load(Ordering::Relaxed));
+        if theirs != 0 && (bound == theirs || import.is_call && is_unbound(object, bound)) {
+            slots.push((import, found.ours));
+        }
+    }
+    let doubtful: Vec<_> = slots.iter().filter(|(it, _)| !it.is_call).map(|(it, _)| it.slot as usize).collect();
+    let called = only_called(object, &doubtful);
+    for (import, ours) in slots.iter().filter(|(it, _)| it.is_call || called.contains(&(it.slot as usize))) {
+        // SAFETY: the slot is the object's, and gets a function that does the same.
+        unsafe { object.write(import.slot, *ours as usize) };
+    }
 }
 
 /// Until its first use, a lazy slot points to a stub in its own object, which pushes the slot's index. A program that has hooked

@@ -15,5 +15,7 @@ mod numbered_calls;
 pub mod program_heap;
 mod protection_calls;
 mod remapping_calls;
+#[cfg(target_arch = "x86_64")]
+mod slot_uses;
 pub mod thread_calls;
 mod userfaultfd_calls;
