@@ -270,7 +270,9 @@ impl Object {
                 (hash as usize).checked_rem(bucket_count).map_or(0, |bucket| buckets.add(bucket).read() as usize);
             for index in (start..).take_while(|_| start != 0) {
                 let symbol = (symbols as *mut Elf64_Sym).add(index);
-                if CStr::from_ptr((names as *const c_char).add((*symbol).st_name as usize)) == name {
+                // The table also has some imported functions.
+                let is_defined = (*symbol).st_shndx != 0;
+                if is_defined && CStr::from_ptr((names as *const c_char).add((*symbol).st_name as usize)) == name {
                     found.push(symbol);
                 }
                 if buckets.add(bucket_count + index - first).read() & 1 != 0 {

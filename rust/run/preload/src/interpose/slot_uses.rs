@@ -31,6 +31,10 @@ pub fn only_called(object: &Object, slots: &[usize]) -> Vec<usize> {
     slots.iter().copied().filter(|slot| called.contains(slot) && !read.contains(slot)).collect()
 }
 
+fn is_relative(mod_rm: u8) -> bool {
+    mod_rm & 0b1100_0111 == 0b0000_0101
+}
+
 /// The linker or the program may have made code executable only.
 fn is_readable(segment: Range<usize>) -> bool {
     let pages = segment.start / PAGE_BYTES * PAGE_BYTES..segment.end.next_multiple_of(PAGE_BYTES);
@@ -38,13 +42,13 @@ fn is_readable(segment: Range<usize>) -> bool {
     unsafe { Span::from_raw(pages.start as *mut u8, pages.len()) }.fault_in().is_ok()
 }
 
-/// Calls `visit` with each slot that four bytes of the code point to, and with the two bytes before those.
+/// Calls `visit` with each slot that a relative operand points to, and with its opcode and ModR/M byte.
 fn for_each_reference(code: &[u8], slots: &[usize], mut visit: impl FnMut(usize, [u8; 2])) {
     let Some((&lowest, &highest)) = slots.iter().min().zip(slots.iter().max()) else { return };
     for bytes @ [first, second, displacement @ ..] in code.array_windows::<6>() {
         let next = bytes.as_ptr_range().end as usize;
         let target = next.wrapping_add_signed(i32::from_le_bytes(*displacement) as isize);
-        if target.wrapping_sub(lowest) <= highest - lowest && slots.contains(&target) {
+        if target.wrapping_sub(lowest) <= highest - lowest && is_relative(*second) && slots.contains(&target) {
             visit(target, [*first, *second]);
         }
     }
