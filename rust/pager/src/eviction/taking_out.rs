@@ -2,12 +2,14 @@
 
 use std::cell::LazyCell;
 use std::io;
+use std::time::Duration;
 
 use weft_page_removal::{EvictionMethod, Pages, Source, Taken};
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::page_bits::{bits_between, bits_of, first_of, runs_of};
 use weft_paging::residency::BLOCK_PAGES;
+use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Halt, Why};
@@ -19,6 +21,9 @@ use crate::residency::pages_in_transit::Staging;
 use crate::residency::protected_pages::ProtectedPages;
 use crate::window::backend::Backend;
 use crate::window::local_memory::LocalMemory;
+
+/// How long the kernel may lack the memory to map a page. Its OOM killer acts much sooner.
+const SHORTAGE_MAX: Duration = Duration::from_mins(1);
 
 /// Pages of a block that may be evicted.
 pub(super) struct Victim {
@@ -233,7 +238,7 @@ impl Evictor {
         let first = u64::from(from.block) * BLOCK_PAGES;
         for index in bits_of(pages) {
             let page = first + u64::from(index);
-            let mut tries = 0;
+            let (mut tries, began) = (0, clock::now());
             loop {
                 let window = self.target.addresses();
                 let mut in_flight = self.target.in_flight();
@@ -244,7 +249,15 @@ impl Evictor {
                 };
                 let content = staging.page(from.slot, index);
                 match move_or_copy(self.target.installer(), address, content, || self.target.pagemap().as_ref()) {
-                    Err(halt) if is_temporary(&halt.why) => {}
+                    Err(halt) if is_temporary(&halt.why, clock::since(began)) => {}
+                    // Unless the window is closed, the next access would read the lender's older content.
+                    Err(Halt { why: Why::Failed(error), .. }) if error.kind() != io::ErrorKind::NotConnected => {
+                        self.target.lost().announcer().warn(&format!(
+                            "the program is aborted: the kernel refuses to map one of its modified pages again ({error}). \
+                             Give it more memory, or lower the local memory limit"
+                        ));
+                        std::process::abort();
+                    }
                     moved => {
                         in_flight.stay(page);
                         if moved.is_ok() {
@@ -262,10 +275,10 @@ impl Evictor {
 }
 
 /// Whether to try again. Staging may have the only copy of a page, so it keeps the page while memory is short.
-fn is_temporary(why: &Why) -> bool {
+fn is_temporary(why: &Why, waited: Duration) -> bool {
     match why {
         Why::Changing => true,
-        Why::Failed(error) => error.kind() == io::ErrorKind::OutOfMemory,
+        Why::Failed(error) => error.kind() == io::ErrorKind::OutOfMemory && waited < SHORTAGE_MAX,
         _ => false,
     }
 }
@@ -316,9 +329,11 @@ mod tests {
 
     #[test]
     fn page_stays_in_staging_while_memory_is_short() {
-        assert!(is_temporary(&Why::Failed(io::Error::from_raw_os_error(libc::ENOMEM))));
-        assert!(!is_temporary(&Why::Failed(io::Error::from_raw_os_error(libc::EINVAL))));
-        assert!(!is_temporary(&Why::Exited));
+        let failed = |code| Why::Failed(io::Error::from_raw_os_error(code));
+        assert!(is_temporary(&failed(libc::ENOMEM), Duration::ZERO));
+        assert!(!is_temporary(&failed(libc::ENOMEM), SHORTAGE_MAX));
+        assert!(!is_temporary(&failed(libc::EINVAL), Duration::ZERO));
+        assert!(!is_temporary(&Why::Exited, Duration::ZERO));
     }
 
     #[test]
