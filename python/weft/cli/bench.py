@@ -3,7 +3,8 @@
 import click
 from rich.table import Table
 
-from weft.cli.connection import json_option, with_cluster
+from weft.cli.connection import with_cluster
+from weft.cli.options import json_option
 from weft.cli.output import console, print_json
 from weft.client.cluster import Cluster
 from weft.client.transfer_benchmark import measure_transfers

@@ -6,8 +6,9 @@ import click
 from rich.table import Table
 
 from weft.api.caches import CacheSummary
-from weft.cli.connection import json_option, with_client, with_cluster
+from weft.cli.connection import with_client, with_cluster
 from weft.cli.lazy_group import LazyGroup
+from weft.cli.options import json_option
 from weft.cli.output import console, new_table, print_json
 from weft.client import Client
 from weft.client.cluster import Cluster

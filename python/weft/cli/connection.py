@@ -1,4 +1,4 @@
-"""Options and connections that all commands for the coordinator share."""
+"""Connections that all commands for the coordinator share."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -10,35 +10,14 @@ import click
 from click.exceptions import Exit
 
 from weft.cli.failure import failures_as_sentences
+from weft.cli.options import coordinator_option
 from weft.client import Client
 from weft.client.cluster import Cluster
 from weft.client.cluster import connect as connect_to
 from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.model.errors import ClusterNotFound, NodeNotFound
-from weft.model.region import REGION_REPLICAS_MAX
 from weft.model.url_redaction import redact
 from weft.runtime.command_failed import CommandFailed
-
-coordinator_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
-    "--coordinator",
-    metavar="URL",
-    help="The coordinator's URL, or a list; by default WEFT_COORDINATOR, the joined cluster, or http://127.0.0.1:8080.",
-)
-json_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
-    "--json", "as_json", is_flag=True, help="Print machine-readable JSON."
-)
-replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
-    "--replicas",
-    type=click.IntRange(min=1, max=REGION_REPLICAS_MAX),
-    default=1,
-    show_default=True,
-    help="Store each page on this many machines.",
-)
-named_replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
-    "--replicas",
-    type=click.IntRange(min=1, max=REGION_REPLICAS_MAX),
-    help="Store it on this many machines; by default WEFT_REPLICAS, or 2 once the pool has two machines.",
-)
 
 
 @contextmanager

@@ -5,8 +5,8 @@ from typing import Any
 
 import click
 
-from weft.cli.connection import coordinator_option
 from weft.cli.failure import failures_as_sentences
+from weft.cli.options import coordinator_option
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
 from weft.client.datasets.warming import find_files, warm
 from weft.frontends.mount.sources import describe_cause, open_dataset, source_errors

@@ -8,7 +8,8 @@ import msgspec
 
 from weft.api.events import EventInfo, encode_event
 from weft.cli.clean_text import echo_json
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import with_client
+from weft.cli.options import json_option
 from weft.client import Client
 from weft.model.errors import ClusterNotFound, PositionCompacted
 

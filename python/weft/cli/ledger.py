@@ -9,7 +9,8 @@ from typing import Any
 import click
 from rich.table import Table
 
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import with_client
+from weft.cli.options import json_option
 from weft.cli.output import console, new_table, print_json
 from weft.cli.servers import exec_module
 from weft.client import Client

@@ -5,7 +5,8 @@ from contextlib import contextmanager
 
 import click
 
-from weft.cli.connection import named_replicas_option, with_cluster
+from weft.cli.connection import with_cluster
+from weft.cli.options import named_replicas_option
 from weft.client.cluster import Cluster
 from weft.client.objects.file_target import own_descriptor
 from weft.model.errors import BadArgument, RegionExists, WeftError

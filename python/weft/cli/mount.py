@@ -11,9 +11,10 @@ import click
 
 from weft import config
 from weft.api.client.coordinator_api import TIMEOUT_S
-from weft.cli.connection import connect, coordinator_option
+from weft.cli.connection import connect
 from weft.cli.datasets import cache_option, immutable_option, ttl_option
 from weft.cli.failure import failures_as_sentences
+from weft.cli.options import coordinator_option
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
 from weft.frontends.mount import mount as show_files
 from weft.frontends.mount import mount_source

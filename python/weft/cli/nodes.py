@@ -12,7 +12,8 @@ from rich.table import Table
 from weft import config
 from weft.api.nodes import NodeMemoryInfo
 from weft.api.secret import SecretStatus
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import with_client
+from weft.cli.options import json_option
 from weft.cli.output import console, format_age, new_table, print_json
 from weft.cli.state_words import node_state
 from weft.client import Client

@@ -11,8 +11,9 @@ import msgspec
 from rich.table import Table
 
 from weft.api.objects import ObjectInfo, ObjectList
-from weft.cli.connection import json_option, with_cluster
+from weft.cli.connection import with_cluster
 from weft.cli.lazy_group import LazyGroup
+from weft.cli.options import json_option
 from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
 from weft.client.cluster import Cluster

@@ -3,7 +3,8 @@
 import click
 import msgspec
 
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import with_client
+from weft.cli.options import json_option
 from weft.cli.output import console, new_table, print_json
 from weft.client import Client
 from weft.model.errors import NoSuitableNode

@@ -5,8 +5,9 @@ from typing import Final
 import click
 
 from weft.api.quotas import QuotaList, UserQuota
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import with_client
 from weft.cli.lazy_group import LazyGroup
+from weft.cli.options import json_option
 from weft.cli.output import console, new_table, print_json
 from weft.client import Client
 from weft.model.quota import EVERY_USER

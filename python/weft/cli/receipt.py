@@ -11,8 +11,9 @@ from typing import Final
 import click
 import msgspec
 
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import with_client
 from weft.cli.failure import failures_as_sentences, one_sentence
+from weft.cli.options import json_option
 from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
 from weft.client import Client

@@ -7,9 +7,10 @@ from msgspec import structs
 from rich.table import Table
 
 from weft.api.regions import AttachmentInfo, ExtentInfo, RegionInfo
-from weft.cli.connection import end_without_nodes, json_option, named_replicas_option, with_cluster
+from weft.cli.connection import end_without_nodes, with_cluster
 from weft.cli.item_tables import item_table, risk_table
 from weft.cli.lazy_group import LazyGroup
+from weft.cli.options import json_option, named_replicas_option
 from weft.cli.output import console, new_table, print_json
 from weft.cli.region_delete import delete_regions
 from weft.cli.state_words import condition_words, region_title

@@ -8,7 +8,8 @@ from pathlib import Path
 import click
 
 from weft import config
-from weft.cli.connection import named_replicas_option, with_cluster
+from weft.cli.connection import with_cluster
+from weft.cli.options import named_replicas_option
 from weft.cli.paths import FilePath
 from weft.cli.region import region
 from weft.client.cluster import Cluster

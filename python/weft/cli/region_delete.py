@@ -10,8 +10,9 @@ import click
 
 from weft.api.client.own_actor import own_user
 from weft.api.items import Item, ItemDetail
-from weft.cli.connection import json_option, with_cluster
+from weft.cli.connection import with_cluster
 from weft.cli.item_tables import item_table
+from weft.cli.options import json_option
 from weft.cli.output import console, print_json
 from weft.client.cluster import Cluster
 from weft.client.regions.deletion import fence_deleted

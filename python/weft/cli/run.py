@@ -8,15 +8,16 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from weft.cli.connection import coordinator_option, replicas_option
 from weft.cli.failure import failures_as_sentences
+from weft.cli.options import coordinator_option, replicas_option
 from weft.dataplane import measure_memory
 from weft.jobs.diagnostics.system_failures import find_system_obstacle
 from weft.jobs.disk import choose_disk
 from weft.jobs.job_sizes import JobSizes
 from weft.jobs.messages import warn
+from weft.jobs.mode import choose_mode
 from weft.jobs.outage_notice import OUTAGE_TIMEOUT_S
-from weft.jobs.planning import choose_mode, plan, plan_in_job, region_safe_name, within_quota
+from weft.jobs.planning import plan, plan_in_job, within_quota
 from weft.jobs.preload_library import run_by_library
 from weft.jobs.sizes import for_swap, without_other_jobs
 from weft.jobs.slurm.description import read_job
@@ -123,7 +124,7 @@ def run(
         warn(sizes.describe())
         if chosen == "library":
             warn(space.describe() if space else disk.describe_lack())
-    region = f"run/{region_safe_name(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
+    region = f"run/{_region_safe_name(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
     with failures_as_sentences():
         if chosen == "library":
             run_by_library(
@@ -143,3 +144,8 @@ def run(
         from weft.jobs.swap.launch import run_by_swap  # Other jobs start sooner without it.
 
         run_by_swap(url, region, command, sizes, outage_timeout, waits_for_all=waits_for_all).exit()
+
+
+def _region_safe_name(name: str) -> str:
+    """A program's name, as far as it can be in the name of a region."""
+    return "".join(letter if letter.isascii() and letter.isalnum() else "-" for letter in name)[:32]

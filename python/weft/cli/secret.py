@@ -13,8 +13,9 @@ from weft import config
 from weft.api.client.own_actor import own_actor
 from weft.api.client.system_clock import SyncSystemClock
 from weft.api.secret import Holder, SecretStatus
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import with_client
 from weft.cli.failure import failures_as_sentences
+from weft.cli.options import json_option
 from weft.cli.output import console, new_table, print_json
 from weft.client import Client
 from weft.config.machine_key import read_machine_key

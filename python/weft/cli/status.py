@@ -17,9 +17,10 @@ from weft.api.overview import CoordinatorOverview, EngineOverview, FailedJob, Ov
 from weft.api.regions import RegionList
 from weft.cli.cache import cache_table
 from weft.cli.chain_status import describe_margin, member_table
-from weft.cli.connection import end_without_nodes, json_option, with_cluster
+from weft.cli.connection import end_without_nodes, with_cluster
 from weft.cli.coordinators import probed_overview, write_trouble
 from weft.cli.item_tables import item_table
+from weft.cli.options import json_option
 from weft.cli.output import console, format_age, new_table, print_json
 from weft.cli.protection import describe_protection
 from weft.cli.state_words import (

@@ -22,8 +22,9 @@ from weft.api.overview import (
     ReceiptsOverview,
     RegionOverview,
 )
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import with_client
 from weft.cli.keyboard import keyboard
+from weft.cli.options import json_option
 from weft.cli.output import console, print_json
 from weft.cli.state_words import failed_job_words, headline, lending_words
 from weft.client import Client

@@ -1,7 +1,6 @@
-"""Chooses a job's mode, its cluster and its sizes."""
+"""Chooses a job's cluster and its sizes, by asking the coordinator."""
 
 import os
-from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -11,17 +10,12 @@ from weft.api.client.own_actor import own_user
 from weft.client.cluster import connect
 from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
 from weft.client.regions.lenders_elsewhere import describe_lack
-from weft.dataplane import report_machine
 from weft.jobs.job_sizes import JobSizes
 from weft.jobs.messages import warn
 from weft.jobs.sizes import REMOTE_BYTES_MIN, Sizes, plan_sizes, plan_sizes_alone
-from weft.jobs.swap.obstacles import find_swap_obstacle
-from weft.jobs.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
 from weft.model.errors import ClusterNotFound, Disconnected, TimedOut, Unavailable, Unreachable
 from weft.model.sizes import parse_size
 from weft.model.stripes import STRIPE_BYTES
-from weft.runtime.command_failed import CommandFailed
-from weft.runtime.container import in_container
 
 _ALONE: Final = (
     "no cluster found and no disk to use, so memory over --local is only compressed; start a cluster with `weft up`, "
@@ -29,10 +23,6 @@ _ALONE: Final = (
 )
 _OUTAGES: Final = (Unreachable, TimedOut, Disconnected, Unavailable, ClusterNotFound)
 """The coordinator is down, hangs or is being replaced, or no node has joined it yet."""
-_SWAP_INSTEAD: Final = (
-    "Use `weft run --swap`, which adds a swap area for the whole machine, so other programs' pages can be stored on "
-    "lenders too"
-)
 
 
 def plan(
@@ -85,27 +75,3 @@ def within_quota(url: str, sizes: Sizes) -> Sizes:
         return sizes
     fitting_bytes = left_bytes // sizes.replicas // STRIPE_BYTES * STRIPE_BYTES
     return replace(sizes, remote_bytes=min(sizes.remote_bytes, max(REMOTE_BYTES_MIN, fitting_bytes)))
-
-
-def choose_mode(program: Path, way: str | None) -> tuple[str, str]:
-    """How the program gets its memory, and why. Raises CommandFailed if there is no way here."""
-    if way == "swap":
-        if (no_swap := find_swap_obstacle()) is not None:
-            raise CommandFailed(f"`weft run --swap` does not work here: {no_swap}")
-        return "swap", f"using kernel swap for {program}: --swap was given"
-    no_library = find_obstacle_in_file(program) or find_obstacle(program)
-    if no_library is None:
-        gate = ", and intercepting its system calls, because this user may not handle page faults in them"
-        return "library", f"using the LD_PRELOAD library for {program}{gate if needs_gate() else ''}"
-    # Swap mode needs `--privileged`, which is too much to ask of a container that only lacks userfaultfd.
-    is_flag_enough = in_container() and not report_machine().get("userfaultfd") and not find_obstacle_in_file(program)
-    if way == "library" or is_flag_enough:
-        raise CommandFailed(f"`weft run` does not work here: {no_library}")
-    no_swap = find_swap_obstacle()
-    also = f". {_SWAP_INSTEAD}" if no_swap is None else f", and {no_swap}"
-    raise CommandFailed(f"`weft run` does not work here: {no_library}{also}")
-
-
-def region_safe_name(name: str) -> str:
-    """A program's name, as far as it can be in the name of a region."""
-    return "".join(letter if letter.isascii() and letter.isalnum() else "-" for letter in name)[:32]

@@ -12,7 +12,6 @@ import click
 from rich.console import Console
 from rich.markup import escape
 
-from weft.cli.connection import coordinator_option, json_option
 from weft.cli.coordinators import probed_overview, write_trouble, writer_url
 from weft.cli.doctor.chain import check_members
 from weft.cli.doctor.devices import check_gpu, check_kvm, check_net_plugin, check_rdma
@@ -26,6 +25,7 @@ from weft.cli.doctor.machine import (
 from weft.cli.doctor.network import check_congestion, check_ports
 from weft.cli.doctor.programs import check_guests, check_programs
 from weft.cli.doctor.userfaultfd import check_userfaultfd
+from weft.cli.options import coordinator_option, json_option
 from weft.cli.output import console, print_json
 from weft.cli.protection import describe_protection
 from weft.client.cluster import connect

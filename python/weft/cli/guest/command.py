@@ -5,9 +5,10 @@ The commands for guests that run already are here: `list`, `send`, `save` and `r
 
 import click
 
-from weft.cli.connection import json_option, with_cluster
+from weft.cli.connection import with_cluster
 from weft.cli.failure import failures_as_sentences
 from weft.cli.lazy_group import LazyGroup
+from weft.cli.options import json_option
 from weft.cli.output import console, new_table, print_json
 from weft.client.cluster import Cluster
 from weft.frontends.guest.control_socket import GuestAnswer, GuestRequest, ask_guest

@@ -6,7 +6,6 @@ import sys
 
 import click
 
-from weft.cli.connection import coordinator_option, replicas_option
 from weft.cli.guest.options import (
     connect_as,
     ended_by_signals,
@@ -14,6 +13,7 @@ from weft.cli.guest.options import (
     local_bytes_of,
     local_option,
 )
+from weft.cli.options import coordinator_option, replicas_option
 from weft.dataplane import find_guest_kernel_obstacle
 from weft.frontends.guest.qemu_guest import QemuGuest
 from weft.runtime.command_failed import CommandFailed

@@ -6,8 +6,8 @@ from typing import Final, NoReturn
 
 import click
 
-from weft.cli.connection import coordinator_option, replicas_option
 from weft.cli.guest.options import connect_as, ended_by_signals, local_bytes_of, local_option
+from weft.cli.options import coordinator_option, replicas_option
 from weft.frontends.guest.firecracker import ServedGuest
 from weft.model.sizes import parse_size
 
