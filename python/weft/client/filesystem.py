@@ -29,7 +29,7 @@ from typing import Any
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
-from fsspec.core import has_magic
+from fsspec.core import get_compression, has_magic
 from fsspec.utils import isfilelike
 
 from weft.api.names import NameInfo
@@ -44,7 +44,7 @@ from weft.model.object_name import parse_object_name
 
 _NEW_FOLDERS_MAX = 1_024
 """Folders from `mkdir` that are remembered, so that they can be listed while they are empty."""
-_WRAPPERS_OF_FILES = (sys.stdlib_module_names - {"__main__"}) | {"fsspec", "pandas", "pyarrow"}
+_WRAPPERS_OF_FILES = (sys.stdlib_module_names - {"__main__"}) | {"fsspec", "isal", "lz4", "pandas", "pyarrow"}
 """The packages whose context managers close a file whatever has happened."""
 _HASHED_BYTES = 1 << 20
 
@@ -289,8 +289,28 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
             raise FileNotFoundError(path)
         return sorted(found)
 
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: Any = None,
+        compression: str | None = None,
+        **options: Any,
+    ) -> Any:
+        """Open a file. fsspec's own does not tell `_open` that it will put a compressor around the file."""
+        options["is_compressed"] = get_compression(self._strip_protocol(path), compression) is not None
+        return super().open(path, mode, block_size, cache_options, compression, **options)
+
     def _open(
-        self, path: str, mode: str = "rb", *, autocommit: bool = True, is_exclusive: bool = False, **_: Any
+        self,
+        path: str,
+        mode: str = "rb",
+        *,
+        autocommit: bool = True,
+        is_exclusive: bool = False,
+        is_compressed: bool = False,
+        **_: Any,
     ) -> Any:
         mode = "xb" if is_exclusive else mode
         if mode == "rb":
@@ -299,7 +319,8 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
             parse_object_name(path)  # Before anything is written; errors of `close` are often ignored.
             if mode == "xb" and self.exists(path):
                 raise FileExistsError(path)
-            file = _NewObject(self._cluster, path, mode, is_stored_when_closed=autocommit)
+            kind = _NewCompressedObject if is_compressed else _NewObject
+            file = kind(self._cluster, path, mode, is_stored_when_closed=autocommit)
             if mode == "ab":
                 file.copy_earlier_content(self)
             return file
@@ -435,7 +456,7 @@ class _NewObject(io.BufferedRandom):
 
     def _fail(self, error: BaseException) -> None:
         if not (self._failed or self.closed):
-            error.add_note(f"weft://{self._name} was not stored; to keep what was written, close it in an except block")
+            _note_loss(error, self._name)
         self._failed = True
 
     def _store(self, descriptor: int) -> None:
@@ -454,6 +475,36 @@ class _NewObject(io.BufferedRandom):
             versions.append(descriptor, self._earlier_bytes)
 
 
+class _NewCompressedObject(_NewObject):
+    """The file below a compressor of fsspec. Closing the compressor does not close it, but writes its last bytes.
+
+    So the last write shows whether an exception has left the compressor's `with` statement.
+    """
+
+    _is_incomplete = False
+
+    def write(self, data: Any, /) -> int:
+        """Write compressed bytes."""
+        error = sys.exception()
+        if error is not None and error is not self._handled_before and _is_leaving_with_statement(error):
+            if not self._is_incomplete:
+                _note_loss(error, self._name)
+            self._is_incomplete = True
+        else:
+            self._is_incomplete = False
+        return super().write(data)
+
+    def close(self) -> None:
+        """Store the object, unless the writing has failed."""
+        if self._is_incomplete:
+            self.discard()
+        super().close()
+
+
+def _note_loss(error: BaseException, name: str) -> None:
+    error.add_note(f"weft://{name} was not stored; to keep what was written, close it in an except block")
+
+
 def _hash_of_start(descriptor: int, size_bytes: int) -> str:
     """The hash that the first bytes of a file have as an object."""
     digest = hashlib.sha256()
@@ -463,7 +514,7 @@ def _hash_of_start(descriptor: int, size_bytes: int) -> str:
 
 
 def _is_leaving_with_statement(error: BaseException) -> bool:
-    """Whether the caller of `close` is the `__exit__` of a file, for this exception.
+    """Whether the caller of `close` or `write` is the `__exit__` of a file, for this exception.
 
     A program's own context manager may close the file in order to keep it, and then swallow the exception.
     """

@@ -1,6 +1,7 @@
 """Named objects: from the command line, from programs, and as a file system."""
 
 import contextlib
+import gc
 import hashlib
 import json
 import os
@@ -284,6 +285,42 @@ def test_transaction_omits_text_file_that_an_exception_left() -> None:
         half.write("1")
         raise KeyError
     assert not system.exists("left/half")
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
+@pytest.mark.parametrize("compression", ["gzip", "bz2", "xz", "zip", "zstd"])
+def test_compressed_file_is_not_stored_after_a_caught_exception(compression: str) -> None:
+    system = fsspec.filesystem("weft")
+    name = f"halves/{compression}"
+    system.pipe_file(name, b"earlier")
+    for mode, content in (("wb", b"1"), ("w", "1")):
+        for surrounding in (lambda: system.transaction, contextlib.nullcontext):
+            with surrounding(), pytest.raises(KeyError) as left:  # noqa: PT012, SIM117
+                with system.open(name, mode, compression=compression) as half:
+                    half.write(content)
+                    raise KeyError
+            notes = getattr(left.value, "__notes__", [])
+            del half, left
+            gc.collect()
+            assert system.cat_file(name) == b"earlier"
+            assert f"weft://{name} was not stored" in "".join(notes)
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
+def test_compressed_file_is_stored_if_it_is_closed_in_an_except_block() -> None:
+    system = fsspec.filesystem("weft")
+    with system.transaction:
+        kept = system.open("halves/kept", "wb", compression="gzip")
+        try:
+            kept.write(b"1")
+            raise KeyError
+        except KeyError:
+            kept.close()
+    del kept
+    gc.collect()
+    assert system.cat_file("halves/kept", compression="gzip") == b"1"
 
 
 @pytest.mark.usefixtures("weft_addresses")
