@@ -5,7 +5,6 @@ The modules of all commands take a quarter of a second to import, which is longe
 
 import sys
 from collections.abc import Mapping
-from difflib import get_close_matches
 from importlib import import_module
 from types import MappingProxyType
 from typing import Any, Final
@@ -87,6 +86,8 @@ class LazyGroup(click.Group):
         except click.UsageError as error:
             if (meant := self._meant.get(args[0])) is not None:
                 ctx.fail(f"{error.message} Use {meant}.")
+            from difflib import get_close_matches  # Commands that exist start sooner without it.
+
             near = get_close_matches(args[0], self.list_commands(ctx), n=1, cutoff=_LIKENESS)
             if len(args[0]) < _LETTERS_MIN or not near:
                 raise

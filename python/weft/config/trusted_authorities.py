@@ -7,13 +7,15 @@ If one of them is set, only these authorities are trusted. Nodes, endpoints and 
 """
 
 import re
-import ssl
 from collections.abc import Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from weft.config.reading import path_of
 from weft.config.secret_files import read_text
 from weft.model.errors import Misconfigured
+
+if TYPE_CHECKING:
+    import ssl
 
 _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 """Taken one by one: OpenSSL skips a certificate after a byte-order mark, and refuses comments that are not ASCII."""
@@ -24,6 +26,8 @@ def read_authorities(env: Mapping[str, str]) -> ssl.SSLContext | None:
     file, directory = path_of(env, "SSL_CERT_FILE"), path_of(env, "SSL_CERT_DIR")
     if file is None and directory is None:
         return None
+    import ssl  # Not at the top: every process reads settings, and a short job makes no connection.
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if file is not None:
         lines = read_text(file, "SSL_CERT_FILE", is_private=False).splitlines()
