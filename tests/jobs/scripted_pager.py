@@ -68,8 +68,11 @@ if __name__ == "__main__":
     sizes = Sizes(local_bytes=64 * MIB, remote_bytes=64 * MIB, replicas=1)
     with (
         patch("weft.jobs.supervision.pager_channel.serve_job", serve_job),
+        patch("weft.jobs.supervision.job_cluster.connect"),
         patch("weft.jobs.supervision.lender_regions.RemoteRegion", fake_region),
-        Supervisor(Mock(), "run/test", sys.argv[2:], sizes, Disk(), is_verbose=True) as supervisor,
+        Supervisor(
+            "http://coordinator.invalid", "run/test", sys.argv[2:], sizes, Disk(), is_verbose=True
+        ) as supervisor,
     ):
         status = program.run(sys.argv[2:], lambda: None, supervisor.start).status
     sys.exit(status)

@@ -13,15 +13,15 @@ from weft.cli.options import coordinator_option, replicas_option
 from weft.dataplane import measure_memory
 from weft.jobs.diagnostics.system_failures import find_system_obstacle
 from weft.jobs.disk import choose_disk
-from weft.jobs.job_sizes import JobSizes
 from weft.jobs.messages import warn
 from weft.jobs.mode import choose_mode
 from weft.jobs.outage_notice import OUTAGE_TIMEOUT_S
-from weft.jobs.planning import plan, plan_in_job, within_quota
 from weft.jobs.preload_library import run_by_library
-from weft.jobs.sizes import for_swap, without_other_jobs
-from weft.jobs.slurm.description import read_job
+from weft.jobs.quick_plan import plan_quickly
+from weft.jobs.sizes import Sizes, for_swap, plan_sizes_alone, without_other_jobs
+from weft.jobs.slurm.description import JobDescription, read_job
 from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
+from weft.model.sizes import parse_size
 from weft.runtime.command_failed import CommandFailed
 from weft.runtime.open_files_limit import raise_open_files_limit
 
@@ -108,18 +108,15 @@ def run(
         disk = choose_disk(os.environ, disk_option if chosen == "library" else "off")
         space = disk.find_space()
         # Swap mode reserves all of --remote at once, so the whole pool is no default for it.
-        if chosen == "library" and (job := read_job(os.environ, coordinator)) is not None:
-            planned = JobSizes(os.environ, job, without_other_jobs(measure_memory()), local)
-            click.get_current_context().with_resource(planned.capping_lender())
-            url, sizes = plan_in_job(planned, job.coordinator, remote, replicas)
+        job = read_job(os.environ, coordinator) if chosen == "library" else None
+        needs_answer = job is not None or space is None or verbose or remote is not None or replicas > 1
+        if job is None and remote is not None and parse_size(remote) == 0:
+            url, sizes = None, plan_sizes_alone(local)
+        elif not needs_answer and (quick := plan_quickly(coordinator, local)) is not None:
+            url, sizes = quick
         else:
-            url, sizes = plan(
-                coordinator, local, remote, replicas, may_be_alone=chosen == "library", has_disk=space is not None
-            )
-    sizes = for_swap(sizes) if chosen == "swap" else replace(sizes, disk_bytes=space.size_bytes if space else 0)
-    if chosen == "swap" and remote is None and url is not None:
-        with failures_as_sentences():
-            sizes = within_quota(url, sizes)
+            url, sizes = _ask_cluster(job, coordinator, local, remote, replicas, chosen, has_disk=space is not None)
+    sizes = replace(sizes, disk_bytes=space.size_bytes if space else 0)
     if verbose:
         warn(sizes.describe())
         if chosen == "library":
@@ -144,6 +141,30 @@ def run(
         from weft.jobs.swap.launch import run_by_swap  # Other jobs start sooner without it.
 
         run_by_swap(url, region, command, sizes, outage_timeout, waits_for_all=waits_for_all).exit()
+
+
+def _ask_cluster(
+    job: JobDescription | None,
+    coordinator: str | None,
+    local: str | None,
+    remote: str | None,
+    replicas: int,
+    mode: str,
+    *,
+    has_disk: bool,
+) -> tuple[str | None, Sizes]:
+    """Plan a job that needs the coordinator's answer before it starts. Other jobs start sooner without the client."""
+    from weft.jobs.job_sizes import JobSizes
+    from weft.jobs.planning import plan, plan_in_job, within_quota
+
+    if job is not None:
+        planned = JobSizes(os.environ, job, without_other_jobs(measure_memory()), local)
+        click.get_current_context().with_resource(planned.capping_lender())
+        return plan_in_job(planned, job.coordinator, remote, replicas)
+    url, sizes = plan(coordinator, local, remote, replicas, may_be_alone=mode == "library", has_disk=has_disk)
+    if mode == "swap" and remote is None and url is not None:
+        return url, within_quota(url, for_swap(sizes))
+    return url, sizes
 
 
 def _region_safe_name(name: str) -> str:

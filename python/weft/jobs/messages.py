@@ -13,3 +13,8 @@ def warn(message: str) -> None:
     except OSError:
         # Python would flush the stream again at its exit, and replace the job's status with 120.
         sys.stderr = io.StringIO()
+
+
+def describe_outage(cause: str) -> str:
+    """The warning for a job with a disk whose coordinator does not answer."""
+    return f"the job uses the local disk until its cluster answers: {cause}"

@@ -9,11 +9,11 @@ from weft import config
 from weft.api.client.own_actor import own_user
 from weft.client.cluster import connect
 from weft.client.connection.command_timeout import TIMEOUT_S, timeout_for
-from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.jobs.job_sizes import JobSizes
-from weft.jobs.messages import warn
+from weft.jobs.messages import describe_outage, warn
+from weft.jobs.pool_survey import OUTAGES, survey_pool
 from weft.jobs.sizes import REMOTE_BYTES_MIN, Sizes, plan_sizes, plan_sizes_alone
-from weft.model.errors import ClusterNotFound, Disconnected, TimedOut, Unavailable, Unreachable
+from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size
 from weft.model.stripes import STRIPE_BYTES
 
@@ -21,8 +21,6 @@ _ALONE: Final = (
     "no cluster found and no disk to use, so memory over --local is only compressed; start a cluster with `weft up`, "
     "or pass `--remote 0` to skip this check"
 )
-_OUTAGES: Final = (Unreachable, TimedOut, Disconnected, Unavailable, ClusterNotFound)
-"""The coordinator is down, hangs or is being replaced, or no node has joined it yet."""
 
 
 def plan(
@@ -32,12 +30,10 @@ def plan(
 
     Without a disk, a cluster that the user has named or set up must answer: its memory is counted on.
     """
-    if remote is not None and parse_size(remote) == 0:
-        return None, plan_sizes_alone(local)
     with connect(coordinator, timeout=timeout_for(coordinator)) as cluster:
         try:
-            free_bytes, lack = cluster.capacity().free_bytes, describe_lack(cluster)
-        except _OUTAGES as failure:
+            free_bytes, lack = survey_pool(cluster)
+        except OUTAGES as failure:
             is_wanted = coordinator is not None or remote is not None or replicas > 1
             is_absent = isinstance(failure, Unreachable) and not config.names_coordinator(os.environ)
             if may_be_alone and is_absent and not is_wanted:
@@ -46,7 +42,7 @@ def plan(
                 return None, plan_sizes_alone(local)
             if not has_disk:
                 raise
-            free_bytes, lack = 0, f"the job uses the local disk until its cluster answers: {failure}"
+            free_bytes, lack = 0, describe_outage(str(failure))
         sizes = plan_sizes(local, remote, replicas, free_bytes)
         if lack is not None:
             warn(lack)

@@ -4,12 +4,11 @@ import os
 import signal
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from weft import config
-from weft.client.cluster import connect
 from weft.dataplane import measure_memory
 from weft.jobs import program
 from weft.jobs.diagnostics.heap_limits import dask_overrides
@@ -43,9 +42,8 @@ def run_by_library(
     """
     with (
         _loadable() as library,
-        connect(coordinator, outage_timeout=outage_timeout_s) if coordinator is not None else nullcontext() as cluster,
         Supervisor(
-            cluster, region, command, sizes, disk, outage_timeout_s=outage_timeout_s, is_verbose=is_verbose
+            coordinator, region, command, sizes, disk, outage_timeout_s=outage_timeout_s, is_verbose=is_verbose
         ) as supervisor,
     ):
         needed = {"WEFT_RUN": supervisor.variable, **registration_cache_overrides(os.environ), **_gate_variables()}
@@ -77,7 +75,7 @@ def run_by_library(
         and not supervisor.has_lost_disk_page
     ):
         warn("`weft run --replicas 2` stores each page on two machines, and survives the failure of one")
-    return ending
+    return ending._replace(skips_finalization=not supervisor.cluster.needs_finalization)
 
 
 def _loader_variables() -> dict[str, str]:

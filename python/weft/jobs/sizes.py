@@ -21,6 +21,10 @@ _PAGE_BYTES: Final = 4096
 _RUN_BYTES: Final = 64 << 20
 _LAUNCHER_BYTES: Final = 24 << 20
 """The least anonymous memory of the `weft run` process itself."""
+CLIENT_BYTES: Final = 16 << 20
+"""What that process grows by when it loads the client and connects."""
+_UNKNOWN_POOL_BYTES: Final = 1 << 40
+"""More than most pools have, and little enough that an absurd allocation still fails."""
 
 
 class Sizes(Struct, frozen=True, kw_only=True):
@@ -37,6 +41,13 @@ class Sizes(Struct, frozen=True, kw_only=True):
     """Whether the user gave no `--local`. The job then shares its cgroup with others."""
     may_grow: bool = False
     """Whether the job may take what its cgroup has beyond `local_bytes`."""
+    is_pool_unknown: bool = False
+    """Whether the job starts before it has loaded the client and asked its cluster. `remote_bytes` is 0 then."""
+
+    @property
+    def outside_bytes(self) -> int:
+        """The space on lenders and disks, from which the library derives the largest allocation."""
+        return (_UNKNOWN_POOL_BYTES if self.is_pool_unknown else self.remote_bytes) + self.disk_bytes
 
     @property
     def has_lenders(self) -> bool:
@@ -67,6 +78,11 @@ def is_cgroup_limit(memory: MachineMemory) -> bool:
     return memory.total_bytes < os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
+def without_reserve(memory: MachineMemory, reserved_bytes: int) -> MachineMemory:
+    """This memory, as it will be once so much more is in use."""
+    return replace(memory, available_bytes=max(0, memory.available_bytes - reserved_bytes))
+
+
 def without_other_jobs(memory: MachineMemory) -> MachineMemory:
     """This memory, as it would be if the other jobs in its cgroups had exited."""
     freed_bytes, bounds = 0, [memory.total_bytes]
@@ -90,6 +106,19 @@ def plan_sizes(local: str | None, remote: str | None, replicas: int, free_bytes:
         is_remote_limited=remote is not None,
         is_default=local is None,
         may_grow=_may_grow(local),
+    )
+
+
+def plan_sizes_for_unknown_pool(local: str | None) -> Sizes:
+    """The same for a job that takes whatever its cluster turns out to have."""
+    return Sizes(
+        local_bytes=plan_local(local, reserved_bytes=CLIENT_BYTES),
+        remote_bytes=0,
+        replicas=1,
+        is_remote_limited=False,
+        is_default=local is None,
+        may_grow=_may_grow(local),
+        is_pool_unknown=True,
     )
 
 
@@ -127,13 +156,13 @@ def parse_remote(remote: str) -> int:
     return remote_bytes
 
 
-def plan_local(local: str | None, *, owns_cgroup: bool = True) -> int:
+def plan_local(local: str | None, *, owns_cgroup: bool = True, reserved_bytes: int = 0) -> int:
     """The value of --local as far as it fits. Raises CommandFailed.
 
     The default is nearly all that the job would have alone in its cgroup, because jobs share that while they run.
     Without such a limit, it leaves half of the free memory to other programs.
     """
-    memory = measure_memory()
+    memory = without_reserve(measure_memory(), reserved_bytes)
     most_bytes = max(LOCAL_BYTES_MIN, largest_local_bytes(memory.total_bytes))
     default_bytes = memory.available_bytes // 2
     if owns_cgroup and is_cgroup_limit(memory):

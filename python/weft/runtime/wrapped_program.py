@@ -28,11 +28,15 @@ class Ending(NamedTuple):
     """Whether it exited in response to one of `TERMINATING`."""
     is_interrupt: bool = False
     """Whether it died of a SIGINT to the whole process group, such as Ctrl-C."""
+    skips_finalization: bool = False
+    """Whether the wrapper exits without exit handlers and without freeing its modules, which takes about 10 ms."""
 
     def exit(self) -> NoReturn:
         """Exit with the status. A shell continues its script after Ctrl-C unless its child dies of the signal."""
         if self.is_interrupt:
             _raise_with_default_action(signal.SIGINT)
+        if self.skips_finalization:
+            os._exit(self.status)
         sys.exit(self.status)
 
 

@@ -6,12 +6,11 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from weft.client.regions.region_of_other_process import Say
 from weft.dataplane import MachineMemory, measure_memory
 from weft.dataplane.cgroups import find_limiting_cgroups
 from weft.jobs.process_memory import measure_process, proportional_bytes
 from weft.jobs.process_tree import descendants
-from weft.jobs.sizes import Sizes
+from weft.jobs.sizes import Sizes, without_reserve
 from weft.jobs.supervision.budget import (
     UNPAGED_ALLOWANCE_BYTES,
     Overflow,
@@ -20,6 +19,7 @@ from weft.jobs.supervision.budget import (
     spare_bytes,
     with_hysteresis,
 )
+from weft.jobs.supervision.pager_channel import Send
 from weft.jobs.supervision.sharing import PAUSE_S, Sharing
 from weft.jobs.supervision.use import Use
 
@@ -35,9 +35,14 @@ _SAMPLE_PART: Final = 125
 
 
 class BudgetKeeper:
-    """The budget of the processes below this one. `use` returns the pager's current report."""
+    """The budget of the processes below this one. `use` returns the pager's current report.
 
-    def __init__(self, sizes: Sizes, use: Callable[[], Use], send: Say) -> None:
+    `reserved` returns the memory that this process will soon take itself.
+    """
+
+    def __init__(
+        self, sizes: Sizes, use: Callable[[], Use], send: Send, reserved: Callable[[], int] = lambda: 0
+    ) -> None:
         self._least_bytes = self._most_bytes = sizes.local_bytes
         """The range from which the pager chooses (`rust/run/server/src/pager/headroom.rs`)."""
         self._may_grow = sizes.may_grow
@@ -48,7 +53,7 @@ class BudgetKeeper:
         self._overflow = Overflow(sizes.local_bytes)
         self._connected_bytes = 0
         """The resident memory of the connected processes, until paging begins."""
-        self._use, self._send = use, send
+        self._use, self._send, self._reserved = use, send, reserved
         self._unconnected: dict[int, int] | None = None
         self._unconnected_bytes = 0
         self._lock = threading.Lock()
@@ -62,7 +67,7 @@ class BudgetKeeper:
         """Get the job's share of its cgroup. Call this before the program starts."""
         self._sharing.join()
         if self._may_grow or not self._sharing.is_alone:
-            self._adjust(0, measure_memory())
+            self._adjust(0, self._measure())
 
     def leave_cgroup(self) -> None:
         """Leave the job's share to the others."""
@@ -73,7 +78,7 @@ class BudgetKeeper:
         """Adjust the budget to a report that has just arrived, so that it matches the available memory."""
         if use.is_paging:
             self._overflow.note(use)
-            self._adjust(use.here_bytes, measure_memory())
+            self._adjust(use.here_bytes, self._measure())
 
     def watch_processes(self, has_ended: threading.Event) -> None:
         """Sample the memory that the pager does not report, until the job `has_ended`."""
@@ -88,17 +93,20 @@ class BudgetKeeper:
         if self._sharing.has_cgroup:
             _repeat(self._sample_other_jobs, PAUSE_S, has_ended)
 
+    def _measure(self) -> MachineMemory:
+        return without_reserve(measure_memory(), self._reserved())
+
     def _sample_other_jobs(self) -> int:
         use, before_bytes = self._use(), self._sharing.limit_bytes
         held_bytes = use.here_bytes if use.is_paging else self._connected_bytes
         with self._lock:
             self._sharing.update(held_bytes + max(0, self.unpaged_bytes - UNPAGED_ALLOWANCE_BYTES), use.evicted_bytes)
         if self._sharing.limit_bytes < before_bytes:
-            self._adjust(held_bytes, measure_memory(), may_raise=False)
+            self._adjust(held_bytes, self._measure(), may_raise=False)
         return 0
 
     def _sample_pressure(self) -> int:
-        use, memory = self._use(), measure_memory()
+        use, memory = self._use(), self._measure()
         if spare_bytes(memory) < 0:
             self._adjust(max(use.here_bytes, use.budget_bytes), memory, may_raise=False)
         return spare_bytes(memory)
@@ -111,7 +119,7 @@ class BudgetKeeper:
         if use.is_paging:
             return self._most_bytes - use.here_bytes
         self._connected_bytes = sum(measure_process(one).private_bytes for one in connected)
-        self._adjust(self._connected_bytes, measure_memory())
+        self._adjust(self._connected_bytes, self._measure())
         return self._most_bytes - self._connected_bytes
 
     def _measure_unconnected(self, use: Use, processes: list[int]) -> None:

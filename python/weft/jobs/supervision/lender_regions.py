@@ -49,14 +49,14 @@ class _Attempt:
 
 
 class LenderRegions:
-    """Makes regions, whose names begin with `name`. Without a cluster, every request is refused.
+    """Makes regions, whose names begin with `name`.
 
     Its methods take the size that is wanted, and that of the job's other regions on lenders. They raise WeftError.
     """
 
     def __init__(
         self,
-        cluster: Cluster | None,
+        cluster: Cluster,
         name: str,
         sizes: Sizes,
         outage: OutageNotice,
@@ -71,11 +71,11 @@ class LenderRegions:
 
     def make_promptly(self, size_bytes: int, held_bytes: int) -> RemoteRegion:
         """Make one attempt. If that takes long, its region is kept for the next call, and no other is begun."""
-        cluster, size_bytes = self._plan(size_bytes, held_bytes)
+        size_bytes = self._plan(size_bytes, held_bytes)
         if (region := self._take_late(size_bytes)) is not None:
             return region
         if self._late is None:
-            attempt = _Attempt(partial(self._make_largest, cluster, size_bytes))
+            attempt = _Attempt(partial(self._make_largest, size_bytes))
             if wait([attempt.region], self._prompt_s).done:
                 return attempt.region.result()
             self._late = attempt
@@ -83,26 +83,22 @@ class LenderRegions:
 
     def make_patiently(self, size_bytes: int, held_bytes: int, hold: Callable[[], bool]) -> RemoteRegion:
         """Wait out an outage, as `RegionRetries` does."""
-        cluster, size_bytes = self._plan(size_bytes, held_bytes)
-        make = partial(self._make_largest, cluster, size_bytes)
-        return self._take_late(size_bytes) or self._retries.make(cluster, make, hold)
+        size_bytes = self._plan(size_bytes, held_bytes)
+        make = partial(self._make_largest, size_bytes)
+        return self._take_late(size_bytes) or self._retries.make(self._cluster, make, hold)
 
     def close(self) -> None:
         """Free a region that came late."""
         if self._late is not None:
             self._late.region.add_done_callback(_discard)
 
-    def _plan(self, size_bytes: int, held_bytes: int) -> tuple[Cluster, int]:
-        if self._cluster is None:
-            raise CapacityExceeded(
-                "the job has no lenders; raise --local, or start a cluster with `weft up` and leave out `--remote 0`"
-            )
+    def _plan(self, size_bytes: int, held_bytes: int) -> int:
         if not self._sizes.is_remote_limited:
-            return self._cluster, size_bytes
+            return size_bytes
         limit_bytes = self._sizes.remote_bytes
         if limit_bytes - held_bytes < _REGION_BYTES_MIN:
             raise CapacityExceeded(f"the program has reached its {format_size(limit_bytes)} limit (--remote)")
-        return self._cluster, min(size_bytes, limit_bytes - held_bytes)
+        return min(size_bytes, limit_bytes - held_bytes)
 
     def _take_late(self, bytes_max: int) -> RemoteRegion | None:
         if (late := self._late) is None or not late.region.done():
@@ -117,18 +113,18 @@ class LenderRegions:
         threading.Thread(target=_discard, args=[late.region], name="weft run region", daemon=True).start()
         return None
 
-    def _make_largest(self, cluster: Cluster, size_bytes: int) -> RemoteRegion:
+    def _make_largest(self, size_bytes: int) -> RemoteRegion:
         name, replicas, wanted_bytes = f"{self._name}/{next(self._serials)}", self._sizes.replicas, size_bytes
         # The free memory is only an upper bound: replicas need space on different lenders.
         while wanted_bytes >= min(size_bytes, _LAST_REGION_BYTES_MIN):
             try:
-                return RemoteRegion(cluster, name, wanted_bytes, replicas=replicas, say=self._send, job=self._job)
+                return RemoteRegion(self._cluster, name, wanted_bytes, replicas=replicas, say=self._send, job=self._job)
             except QuotaExceeded as refusal:
                 if not 0 < refusal.free_bytes < wanted_bytes:
                     raise
                 wanted_bytes = refusal.free_bytes
             except CapacityExceeded:
-                wanted_bytes = min(wanted_bytes, cluster.capacity().free_bytes // replicas) // 2
+                wanted_bytes = min(wanted_bytes, self._cluster.capacity().free_bytes // replicas) // 2
         lack = "the other machines are full" if replicas == 1 else f"fewer than {replicas} lenders have free memory"
         raise CapacityExceeded(f"{lack}; `weft up` on another machine lends more")
 

@@ -3,7 +3,7 @@
 import os
 import secrets
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -13,6 +13,9 @@ import msgspec
 from weft import config
 from weft.dataplane import serve_job
 from weft.jobs.sizes import Sizes
+
+Send = Callable[[str, Mapping[str, Any]], None]
+"""The type of `PagerChannel.send`."""
 
 _BACKLOG: Final = 4096
 _RECORD_BYTES_MAX: Final = 1 << 20

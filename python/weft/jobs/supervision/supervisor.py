@@ -15,8 +15,6 @@ import click
 import msgspec
 
 from weft.api.client.type_info import prepared
-from weft.api.regions import JobUse
-from weft.client.cluster import Cluster
 from weft.jobs.background import Release
 from weft.jobs.diagnostics.heap_limits import HeapLimits
 from weft.jobs.diagnostics.job_peak import JobPeak
@@ -29,14 +27,13 @@ from weft.jobs.process_tree import descendants
 from weft.jobs.sizes import Sizes
 from weft.jobs.supervision import sampler
 from weft.jobs.supervision.budget_keeper import BudgetKeeper
+from weft.jobs.supervision.cluster_link import ClusterLink
 from weft.jobs.supervision.disk_notice import DiskNotice
-from weft.jobs.supervision.disk_report import DiskReport
 from weft.jobs.supervision.excess import describe_excess
-from weft.jobs.supervision.job_use import command_line, job_use
-from weft.jobs.supervision.lender_regions import LenderRegions
 from weft.jobs.supervision.pager_channel import PagerChannel
 from weft.jobs.supervision.shortage import find_shortage
 from weft.jobs.supervision.summary import Summary
+from weft.jobs.supervision.supervised_job import SupervisedJob
 from weft.jobs.supervision.temporary_regions import TemporaryRegions
 from weft.jobs.supervision.unpaged_warning import UnpagedWarning
 from weft.jobs.supervision.use import Use
@@ -56,7 +53,7 @@ class Supervisor:
 
     def __init__(
         self,
-        cluster: Cluster | None,
+        coordinator: str | None,
         region: str,
         command: Sequence[str],
         sizes: Sizes,
@@ -71,17 +68,25 @@ class Supervisor:
         self.has_lost_disk_page = False
         """Whether such a page was on a disk."""
         self._disk = disk
-        self._region, self._command, self._sizes, self._is_verbose = region, command_line(command), sizes, is_verbose
+        self._sizes, self._is_verbose = sizes, is_verbose
         self._outage = OutageNotice(outage_timeout_s, lambda line: click.echo(line, err=True), self._kill)
         self._pager = PagerChannel(sizes)
-        lenders = LenderRegions(cluster, region, sizes, self._outage, self._pager.send, self._job_use)
-        self._regions = TemporaryRegions(lenders, disk, self._pager.send)
-        self._disk_report: DiskReport | None = None
-        if cluster is not None and disk.has_folder:
-            self._disk_report = DiskReport(cluster, self._job_use, lambda: self._regions.is_only_on_disk)
-        self._budget = BudgetKeeper(sizes, self._use, self._pager.send)
+        job = SupervisedJob(
+            name=region,
+            command=command,
+            sizes=sizes,
+            outage=self._outage,
+            send=self._pager.send,
+            use=self._use,
+            stalled=lambda: self._summary.stalls.recent,
+            is_only_on_disk=lambda: self._regions.is_only_on_disk,
+        )
+        self.cluster = ClusterLink(coordinator, job)
+        self._regions: TemporaryRegions = TemporaryRegions(self.cluster, disk, self._pager.send)
+        self._watches_cluster = coordinator is not None and disk.has_folder
+        self._budget = BudgetKeeper(sizes, self._use, self._pager.send, lambda: self.cluster.reserved_bytes)
         self._disk_notice = DiskNotice(self._outage, lambda: disk.used_folders, warn)
-        self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, self._disk_notice, warn)
+        self._summary: Summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, self._disk_notice, warn)
         self._oom_watch = OomWatch(
             sizes.local_bytes, self._prepare_oom_report, refusal=lambda: self._regions.refusal, may_grow=sizes.may_grow
         )
@@ -98,8 +103,9 @@ class Supervisor:
     def variable(self) -> str:
         """The value of WEFT_RUN, with which processes find the pager."""
         pager, sizes = self._pager, self._sizes
-        outside_bytes = sizes.remote_bytes + sizes.disk_bytes
-        return f"{pager.socket_name} {pager.secret} {sizes.local_bytes} {outside_bytes} {pager.socket_path}".strip()
+        return (
+            f"{pager.socket_name} {pager.secret} {sizes.local_bytes} {sizes.outside_bytes} {pager.socket_path}".strip()
+        )
 
     def start(self) -> None:
         """Begin to serve. The program's process exists already, so it inherits no thread's locks."""
@@ -117,8 +123,8 @@ class Supervisor:
             "other jobs": self._budget.watch_other_jobs,
             "diagnostics": partial(sampler.watch, lambda: self._use().managed_bytes(), diagnostics),
         }
-        if self._disk_report is not None:
-            watches["disk report"] = self._disk_report.watch
+        if self._watches_cluster:
+            watches["cluster"] = self.cluster.watch
         for name, watch in watches.items():
             _start_thread(name, partial(self._keep_watching, watch))
 
@@ -147,7 +153,7 @@ class Supervisor:
             return
         has_failed = status not in (0, 128 + signal.SIGINT, 128 + signal.SIGTERM)
         # A heap of the disk's size would thrash.
-        outside_bytes = self._sizes.remote_bytes or min(self._sizes.disk_bytes, self._sizes.local_bytes)
+        outside_bytes = self.cluster.remote_bytes or min(self._sizes.disk_bytes, self._sizes.local_bytes)
         advice = self._heap_limits.describe(self._sizes.local_bytes + outside_bytes)
         if advice is not None and outside_bytes and (has_failed or self._is_verbose):
             warn(advice)
@@ -166,8 +172,7 @@ class Supervisor:
         for thread in self._threads:
             thread.join(max(0.0, ended_s + _END_S - time.monotonic()))
         self._pager.close()
-        if self._disk_report is not None:
-            self._disk_report.await_withdrawal()
+        self.cluster.close()
         self._budget.leave_cgroup()
         if self._watchdog is not None:
             self._watchdog.cancel()
@@ -249,9 +254,6 @@ class Supervisor:
     def _use(self) -> Use:
         is_current = time.monotonic() < self._use_expires_s
         return self._last_use if is_current else Use(budget_bytes=self._last_use.budget_bytes)
-
-    def _job_use(self) -> JobUse:
-        return job_use(self._region, self._command, self._sizes.local_bytes, self._use(), self._summary.stalls.recent)
 
     def _prepare_oom_report(self, counter: Path, kills: int, explanation: str) -> None:
         if self._watchdog is not None:

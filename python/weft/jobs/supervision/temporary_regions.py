@@ -5,16 +5,19 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from weft.client.regions.region_of_other_process import RemoteRegion, Say
 from weft.jobs.disk import Disk
 from weft.jobs.messages import warn
-from weft.jobs.supervision.lender_regions import LenderRegions
+from weft.jobs.supervision.cluster_link import ClusterLink
+from weft.jobs.supervision.pager_channel import Send
 from weft.jobs.supervision.use import Use
 from weft.model.errors import CapacityExceeded, QuotaExceeded, WeftError
+
+if TYPE_CHECKING:
+    from weft.client.regions.region_of_other_process import RemoteRegion
 
 
 class TemporaryRegions:
@@ -23,12 +26,12 @@ class TemporaryRegions:
     Requests are queued: one may wait for a dead lender, which is replaced only if the pager's reports are read.
     """
 
-    def __init__(self, lenders: LenderRegions, disk: Disk, send: Say) -> None:
+    def __init__(self, cluster: ClusterLink, disk: Disk, send: Send) -> None:
         self.disk_reason = ""
         """Where the last region on a disk is, and why."""
         self.refusal = ""
         """Why the last request was refused, if it was."""
-        self._lenders, self._disk, self._send = lenders, disk, send
+        self._cluster, self._disk, self._send = cluster, disk, send
         self._regions: dict[int, RemoteRegion] = {}
         """Those on lenders."""
         self._next_number = 0
@@ -50,7 +53,7 @@ class TemporaryRegions:
         finally:
             for number in list(self._regions):
                 self._free(number)
-            self._lenders.close()
+            self._cluster.discard_late_region()
 
     def stop(self) -> None:
         """Have `serve` return."""
@@ -102,11 +105,11 @@ class TemporaryRegions:
         held_bytes = sum(region.size_bytes for region in self._regions.values())
         if self._disk.has_folder:
             try:
-                return self._add_remote(self._lenders.make_promptly(size_bytes, held_bytes))
+                return self._add_remote(self._cluster.regions().make_promptly(size_bytes, held_bytes))
             except (WeftError, OSError) as refusal:
                 with suppress(CapacityExceeded):
                     return self._add_file(size_bytes, refusal)
-        return self._add_remote(self._lenders.make_patiently(size_bytes, held_bytes, self._hold))
+        return self._add_remote(self._cluster.regions().make_patiently(size_bytes, held_bytes, self._hold))
 
     def _add_remote(self, region: RemoteRegion) -> None:
         region.start(self._next_number)
