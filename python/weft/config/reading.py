@@ -36,7 +36,9 @@ def clean(text: str) -> str:
 
 def text_of(env: Mapping[str, str], variable: str, *, with_quotes: bool = False) -> str:
     """The value of a variable without what tools leave around it; empty if it is not set. Raises `Misconfigured`."""
-    text = (trim if with_quotes else clean)(env.get(variable, ""))
+    if variable not in env:
+        return ""
+    text = (trim if with_quotes else clean)(env[variable])
     # Python keeps bytes that are not UTF-8 as half characters, which nothing can encode later.
     if any("\ud800" <= letter <= "\udfff" for letter in text):
         raise Misconfigured(f"{variable} is not valid UTF-8; save it as UTF-8", variable=variable)
@@ -64,7 +66,9 @@ def parse_path(text: str, name: str) -> Path:
 
 def path_of(env: Mapping[str, str], variable: str) -> Path | None:
     """The path in a variable, or None if it is not set. Raises `Misconfigured`."""
-    text = clean(env.get(variable, ""))
+    if variable not in env:
+        return None
+    text = clean(env[variable])
     if "-----BEGIN" in text:
         raise Misconfigured(
             f"{variable} holds a key or a certificate itself; write that to a file, and set the variable to its path",

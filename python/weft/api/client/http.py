@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
 # A waiting heartbeat holds one connection, and so does each thread that sends requests; more than this is a leak.
 _CONNECTIONS_MAX = 32
+_URLS_MAX = 64
 
 _HEADERS: Final = {**UNCOMPRESSED, "user-agent": f"weft/{VERSION}"}
 
@@ -437,12 +438,18 @@ def _build(call: dict[str, Any], cookies: httpx.Cookies) -> httpx.Request:
     """The request of a `_call`. A client's `build_request` would copy the URL and the headers several times."""
     return httpx.Request(
         call["method"],
-        call["url"],
+        _parse_url(call["url"]),
         headers=call["headers"],
         content=call["content"],
         cookies=cookies or None,
         extensions={"timeout": call["timeout"].as_dict()},
     )
+
+
+@lru_cache(_URLS_MAX)
+def _parse_url(url: str) -> httpx.URL:
+    """Parsing takes a tenth of a request's time, and heartbeats, renewals and polls repeat their URLs."""
+    return httpx.URL(url)
 
 
 def _split_login(url: str) -> tuple[str, tuple[str, str] | None]:
