@@ -23,8 +23,6 @@ _LAUNCHER_BYTES: Final = 24 << 20
 """The least anonymous memory of the `weft run` process itself."""
 CLIENT_BYTES: Final = 16 << 20
 """What that process grows by when it loads the client and connects."""
-_UNKNOWN_POOL_BYTES: Final = 1 << 40
-"""More than most pools have, and little enough that an absurd allocation still fails."""
 
 
 class Sizes(Struct, frozen=True, kw_only=True):
@@ -43,11 +41,6 @@ class Sizes(Struct, frozen=True, kw_only=True):
     """Whether the job may take what its cgroup has beyond `local_bytes`."""
     is_pool_unknown: bool = False
     """Whether the job starts before it has loaded the client and asked its cluster. `remote_bytes` is 0 then."""
-
-    @property
-    def outside_bytes(self) -> int:
-        """The space on lenders and disks, from which the library derives the largest allocation."""
-        return (_UNKNOWN_POOL_BYTES if self.is_pool_unknown else self.remote_bytes) + self.disk_bytes
 
     @property
     def has_lenders(self) -> bool:

@@ -74,6 +74,26 @@ def test_job_that_pages_at_once_uses_its_lenders(pool: Pool, disk: tuple[str, st
     assert child.wait(DEADLINE_S) == 0
 
 
+ALLOCATE = """
+import ctypes, os
+libc = ctypes.CDLL(None)
+libc.malloc.restype, libc.malloc.argtypes = ctypes.c_void_p, [ctypes.c_size_t]
+local, disk = (int(word.rstrip("+")) for word in os.environ["WEFT_RUN"].split()[2:4])
+native = sum(int(line.split()[1]) << 10 for line in open("/proc/meminfo") if line.startswith(("MemTotal", "SwapTotal")))
+print("granted:", [bool(libc.malloc(4 * (local + disk + (mib << 20)) + native)) for mib in (128, 16_384)])
+"""
+
+
+@pytest.mark.skipif(Path("/proc/sys/vm/overcommit_memory").read_text() != "0\n", reason="needs the default overcommit")
+def test_largest_allocation_counts_the_pool_although_the_job_started_first(pool: Pool, disk: tuple[str, str]) -> None:
+    pool.lend("large", 512)
+    arguments = ("run", "--coordinator", pool.url, *disk, "--local", "24MiB", "--", sys.executable, "-c", ALLOCATE)
+    child = pool.crew.start("run", "-m", "weft.cli", *arguments)
+
+    assert child.line_with("granted:", DEADLINE_S) == "granted: [True, False]"
+    assert child.wait(DEADLINE_S) == 0
+
+
 def test_wrong_token_is_reported_while_the_job_runs(crew: Crew, disk: tuple[str, str]) -> None:
     child = start_with_wrong_token(crew, *disk, "--", "head", "-n1")
 

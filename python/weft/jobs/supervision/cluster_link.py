@@ -89,6 +89,7 @@ class ClusterLink:
         except WeftError as failure:
             lack = f"the job cannot use its cluster, and uses the local disk instead: {failure}"
         finally:
+            self._job.send("pool", {"free_bytes": self.remote_bytes})
             with self._concluding:
                 if lack is not None and not self._is_closed:
                     warn(lack)

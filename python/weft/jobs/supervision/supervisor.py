@@ -103,9 +103,8 @@ class Supervisor:
     def variable(self) -> str:
         """The value of WEFT_RUN, with which processes find the pager."""
         pager, sizes = self._pager, self._sizes
-        return (
-            f"{pager.socket_name} {pager.secret} {sizes.local_bytes} {sizes.outside_bytes} {pager.socket_path}".strip()
-        )
+        outside = f"{sizes.remote_bytes + sizes.disk_bytes}{'+' if sizes.is_pool_unknown else ''}"
+        return f"{pager.socket_name} {pager.secret} {sizes.local_bytes} {outside} {pager.socket_path}".strip()
 
     def start(self) -> None:
         """Begin to serve. The program's process exists already, so it inherits no thread's locks."""

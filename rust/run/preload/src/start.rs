@@ -72,11 +72,12 @@ fn start() {
 }
 
 /// The setting has the name of the pager's socket, the job's secret, the bytes that it may have in local memory and
-/// outside, and the path of its other socket.
+/// outside, and the path of its other socket. A `+` follows the bytes outside if the pool is still to be added.
 fn read_job(setting: &str) -> Option<Job> {
     let mut words = setting.split(' ');
     let (socket, [token, proof]) = (words.next()?.to_owned(), tokens_of(words.next()?)?);
-    let (local_bytes, outside_bytes) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    let (local_bytes, outside) = (words.next()?.parse().ok()?, words.next()?);
+    let outside_bytes = outside.trim_end_matches('+').parse().ok()?;
     let owner = own_mappings::map(PAGE_BYTES + ControlArea::BYTES)?;
     let control_area = ControlArea(owner as u64 + PAGE_BYTES as u64);
     own_mappings::span(&(owner as u64..control_area.0)).wipe_in_children().ok()?;
@@ -92,6 +93,7 @@ fn read_job(setting: &str) -> Option<Job> {
         proof,
         local_bytes,
         outside_bytes,
+        is_pool_uncounted: outside.ends_with('+'),
         control_area,
         evictor_stacks: Default::default(),
         owner,

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use weft_run_protocol::Request;
 
 use crate::job::mappings::Flags;
+use crate::job::pool;
 use crate::job::state::{Phase, Process, STATE};
 use crate::runtime::own_mappings::{self, Zone};
 use crate::{evictor, gate};
@@ -51,8 +52,12 @@ fn record(process: &mut Process, range: Range<u64>, flags: Flags, is_empty: bool
 /// Whether an allocation may succeed. The kernel judges the part that the job's own memory cannot hold.
 pub fn may_hold(len: usize) -> bool {
     let Some(job) = STATE.job.get() else { return true };
-    let own_bytes = COMPRESSION_MAX.saturating_mul(job.local_bytes.saturating_add(job.outside_bytes));
-    len as u64 <= own_bytes || own_mappings::may_commit(len - own_bytes as usize)
+    let fits_with = |more_bytes: u64| {
+        let limits_bytes = job.local_bytes.saturating_add(job.outside_bytes).saturating_add(more_bytes);
+        let own_bytes = COMPRESSION_MAX.saturating_mul(limits_bytes);
+        len as u64 <= own_bytes || own_mappings::may_commit(len - own_bytes as usize)
+    };
+    fits_with(0) || fits_with(pool::uncounted_bytes(job))
 }
 
 /// Called after memory has got this protection.

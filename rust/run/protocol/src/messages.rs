@@ -29,6 +29,8 @@ pub enum Report {
     /// The first message. With a `parent`, that address space is about to fork, and the connection is for its child.
     /// A process `is_known` if the pager already serves it.
     Hello { token: Token, parent: Option<u64>, is_known: bool },
+    /// The only message of a connection that asks for [`Order::Pool`].
+    NeedsPool { token: Token },
     /// The process has dropped its privileges or changed its root, and waits for [`Order::Device`].
     NeedsDevice,
     /// Comes with one end of a socket pair, the *lifeline*: if the pager closes it, the kernel kills the process. It also comes
@@ -62,6 +64,8 @@ pub struct Outcome {
 pub enum Order {
     /// The token is right. `proof` is the pager's.
     Welcome { method: Method, proof: Token },
+    /// What the pool had free; `None` until the coordinator has answered.
+    Pool { free_bytes: Option<u64>, proof: Token },
     /// Comes with `/dev/userfaultfd`, if the pager can open that.
     Device,
     /// Comes with the mailbox, the userfaultfd and standard error; then with `pagemap` and `mem`, if the pager can open them.

@@ -174,6 +174,10 @@ pub enum Heard {
         least_bytes: u64,
         most_bytes: u64,
     },
+    /// What the pool has free, for a job that has started before its coordinator was asked.
+    Pool {
+        free_bytes: u64,
+    },
     /// Fetch all pages, and stop serving the processes.
     Leave {},
     /// The region that was asked for is late, because the cluster is unreachable. Repeated while that lasts.

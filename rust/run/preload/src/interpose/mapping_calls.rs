@@ -107,7 +107,8 @@ pub unsafe fn map(
         (flags & KIND == MAP_PRIVATE | MAP_ANONYMOUS && !is_read_only, flags & MAP_FIXED != 0);
     let Some(access) = (is_pageable || is_fixed).then(|| access(Access::shared)).flatten() else { return call(flags) };
     // Without `MAP_NORESERVE`, the kernel refuses more than the machine has.
-    let reserving = if protection == libc::PROT_NONE || tracking::may_hold(len) { libc::MAP_NORESERVE } else { 0 };
+    let is_granted = protection == libc::PROT_NONE || flags & libc::MAP_NORESERVE != 0 || !is_pageable;
+    let reserving = if is_granted || tracking::may_hold(len) { libc::MAP_NORESERVE } else { 0 };
     let adjusted = if is_pageable { flags & !libc::MAP_POPULATE | reserving } else { flags };
     let replaced = if is_fixed { pages_at(at, len) } else { 0..0 };
     let (mapped, was_known) = unmapping(&access, replaced, MAP_FAILED, || call(adjusted));

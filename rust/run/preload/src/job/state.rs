@@ -60,6 +60,8 @@ pub struct Job {
     pub local_bytes: u64,
     /// What lenders and the disk could take at the start.
     pub outside_bytes: u64,
+    /// Whether that lacks the lenders, because `weft run` had not asked yet.
+    pub is_pool_uncounted: bool,
     pub control_area: ControlArea,
     /// The addresses of the stacks of an eviction thread's helpers, for the next eviction thread and for children.
     pub evictor_stacks: [AtomicUsize; ROUND_BLOCKS - 1],

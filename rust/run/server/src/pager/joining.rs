@@ -95,6 +95,9 @@ impl Pager {
             {
                 self.welcome(connection, parent.map(SpaceId), is_known);
             }
+            (Ok((Report::NeedsPool { token }, _)), Stage::Connected(_)) if are_equal(&token, &self.settings.token) => {
+                let _ = connection.send(Order::Pool { free_bytes: self.pool_bytes, proof: self.settings.proof }, &[]);
+            }
             (Ok((Report::NeedsDevice, _)), stage @ Stage::Welcomed(_)) => {
                 let device = OpenOptions::new().read(true).write(true).open("/dev/userfaultfd").ok();
                 let _ = connection.send(Order::Device, device.as_ref().map(AsFd::as_fd).as_slice());

@@ -58,6 +58,8 @@ struct Pager {
     evictors_max: usize,
     job: Job,
     grant: headroom::Grant,
+    /// What the pool had free, if the job has started without knowing that and Python has asked since.
+    pool_bytes: Option<u64>,
     processes: BTreeMap<SpaceId, Process>,
     newcomers: Vec<joining::Newcomer>,
     faults: faults::Faults,
@@ -97,6 +99,7 @@ pub fn serve(listeners: Vec<OwnedFd>, control: OwnedFd, settings: Settings) -> i
                     (pager.grant.least, pager.grant.most) = (least_bytes / PAGE_BYTES, most_bytes / PAGE_BYTES);
                     pager.choose_budget();
                 }
+                Some(Heard::Pool { free_bytes }) => pager.pool_bytes = Some(free_bytes),
                 Some(Heard::Watchdog(socket)) => pager.watchdog = Some(Watchdog::new(socket)),
                 Some(heard) => pager.storage.heed(heard)?,
                 None => break,
@@ -129,6 +132,7 @@ impl Pager {
             evictors_max: cpu::allowed_count().clamp(2, 4),
             job: Job::new(settings.local_bytes / PAGE_BYTES),
             grant: headroom::Grant::new(settings.local_bytes / PAGE_BYTES),
+            pool_bytes: None,
             processes: BTreeMap::new(),
             newcomers: Vec::new(),
             faults: faults::Faults::default(),

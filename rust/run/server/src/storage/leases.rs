@@ -97,7 +97,7 @@ impl Storage {
                     region.source.set_address(&lender.node, (lender.host, lender.port).into());
                 }
             }
-            Heard::Local { .. } | Heard::Leave {} | Heard::Watchdog(_) => {}
+            Heard::Local { .. } | Heard::Pool { .. } | Heard::Leave {} | Heard::Watchdog(_) => {}
         }
         Ok(())
     }
