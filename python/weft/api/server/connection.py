@@ -25,6 +25,7 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from weft.api.errors import Family, envelope, status_of
 from weft.api.server.asgi import HEAD_BYTES, IS_OWN_USER
 from weft.api.server.held_bytes import SMALL_BYTES_MAX, HeldBytes
+from weft.api.server.joined_writes import JoinedWrites
 from weft.api.server.tls_layer import HANDSHAKE_RECORD, TlsLayer
 from weft.model.constants import KIB, REQUEST_MS_MAX
 from weft.model.errors import HeadTooLarge, TimedOut, Unavailable, WeftError
@@ -204,6 +205,7 @@ class Connection(HttpToolsProtocol):
         if not self._is_idle:
             self._followed = [*(cycle for cycle in self._followed if not cycle.response_complete), self.cycle]
         super().on_headers_complete()
+        self.cycle.transport = JoinedWrites(self.cycle)
 
     def on_body(self, body: bytes) -> None:
         """Take a part of the body."""
