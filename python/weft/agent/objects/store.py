@@ -485,6 +485,12 @@ def _is_read_only(folder: Path) -> bool:
         return True
 
 
+def _start_writeback(descriptor: int, offset: int, size_bytes: int) -> None:
+    """Have the kernel begin to write a range to the disk. Dirty pages stay cached, and the sync reports any error."""
+    with contextlib.suppress(OSError):
+        os.posix_fadvise(descriptor, offset, size_bytes, os.POSIX_FADV_DONTNEED)
+
+
 def _length(path: Path) -> int | None:
     """A file's size, or None if it does not exist. Raises if that cannot be determined."""
     try:
@@ -517,6 +523,9 @@ class IncomingObject:
             self._store._disk.write(self._descriptor, chunk)  # noqa: SLF001 — a draft is the store's own.
         except OSError as error:
             raise self._store._write_failed("write", error, self._received_bytes) from error  # noqa: SLF001 — as above.
+        if self.size_bytes > BLOCK_BYTES:
+            # The disk works while the chunk is hashed and the next one arrives, so little is left for the sync.
+            _start_writeback(self._descriptor, self._received_bytes, len(chunk))
         self._whole.update(chunk)
         if self.size_bytes > BLOCK_BYTES:
             self._digests += block_digests(chunk)
