@@ -31,7 +31,7 @@ def compact(array: Any, *, prunes: bool) -> Any:
         return _compact_views(array)
     if _is_list_view(kind):
         return _compact_list_views(array, prunes=prunes)
-    if _is_plain(kind):
+    if is_plain(kind):
         return array if array.nbytes > _COPIED_BYTES_MAX else pa.concat_arrays([array])
     # This sets the offset to 0, and trims the children of all but dense unions.
     array = pa.concat_arrays([array])
@@ -57,13 +57,13 @@ def _is_dense_union(kind: Any) -> bool:
     return isinstance(kind, pa.DenseUnionType)
 
 
-def _is_plain(kind: Any) -> bool:
+def is_plain(kind: Any) -> bool:
     """Whether the IPC writer trims every buffer of this type."""
     if isinstance(kind, pa.BaseExtensionType):
-        return _is_plain(kind.storage_type)
+        return is_plain(kind.storage_type)
     if pa.types.is_dictionary(kind) or _is_list_view(kind) or _is_dense_union(kind):
         return False
-    return all(_is_plain(kind.field(number).type) for number in range(kind.num_fields)) and str(kind) not in _VIEWS
+    return all(is_plain(kind.field(number).type) for number in range(kind.num_fields)) and str(kind) not in _VIEWS
 
 
 def _compact_dictionary(array: Any, *, prunes: bool) -> Any:

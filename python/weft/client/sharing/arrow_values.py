@@ -8,7 +8,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from weft.client.sharing.arrow_compaction import compact
+from weft.client.sharing.arrow_compaction import compact, is_plain
 from weft.client.sharing.stored_form import Node, Packer, Unpacker, UnsupportedValueError, Write
 from weft.model.errors import BadArgument
 
@@ -163,15 +163,19 @@ def unsafe_extension(schema_message: Any) -> str | None:
 
 def compacted(table: Any, *, prunes: bool) -> Any:
     """The table without unused data, and in one chunk if possible: a reader touches the start of every chunk."""
+    combined = table
     with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):  # Such as lists that overflow 32-bit offsets.
-        table = table.combine_chunks()
+        combined = table.combine_chunks()
     if table.num_columns:
         columns = [
-            pa.chunked_array([compact(one, prunes=prunes) for one in column.chunks], column.type)
-            for column in table.columns
+            # Combining has copied it, which is all that a plain type needs.
+            column
+            if before.num_chunks > column.num_chunks == 1 and is_plain(column.type)
+            else pa.chunked_array([compact(one, prunes=prunes) for one in column.chunks], column.type)
+            for before, column in zip(table.columns, combined.columns, strict=True)
         ]
-        table = pa.Table.from_arrays(columns, schema=table.schema)
-    return table
+        combined = pa.Table.from_arrays(columns, schema=table.schema)
+    return combined
 
 
 def _write_stream(table: Any, sink: Any, prunes: bool) -> None:
