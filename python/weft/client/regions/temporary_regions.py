@@ -66,7 +66,9 @@ def end_abandoned(coordinator: CoordinatorApi, abandoned: Collection[str]) -> Fl
             forget(attachment_id)
         if not info.temporary:
             continue
-        if region_key(info.name) in abandoned:
+        # Its creator may have died just after publishing it. Then it was replaced, and stays for its readers.
+        has_readers = info.array is not None and info.sealed and len(dead) < len(info.attachments)
+        if region_key(info.name) in abandoned and not has_readers:
             with contextlib.suppress(RegionNotFound):
                 yield from coordinator.delete_region(info.name, force=True)
             forget(region_key(info.name))
