@@ -408,3 +408,14 @@ async def test_publishing_seals_only_a_temporary_array(client: ApiClient, lender
     reply = (await client("POST", "/regions/r/publish", {"alias": "v", "seals": True})).json()
     assert (reply.get("alias"), reply.get("code")) == (("v", None) if temporary else (None, "REGION_NOT_SEALED"))
     assert (await client.ok("GET", "/regions/r"))["sealed"] is temporary
+
+
+async def test_grant_waits_a_moment_for_a_planned_array(
+    client: ApiClient, lender: FakeLender, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weft.coordinator.handlers.arrays._PLANNED_MS_MAX", 0)
+    await client.ok("POST", "/regions", {"name": "r", "size_bytes": 64, "array": {"label": "dict", "shape": []}})
+    assert (await client("POST", "/regions/r/grants", {"holder": "me"})).json()["code"] == "REGION_NOT_READY"
+    monkeypatch.setattr("weft.coordinator.handlers.arrays._PLANNED_MS_MAX", 30_000)
+    waiting = asyncio.ensure_future(client.ok("POST", "/regions/r/grants", {"holder": "me"}))
+    assert (await client.advance_until_done(waiting, lender))["region"]["state"] == "ready"

@@ -62,7 +62,10 @@ ARRAYS: Final[tuple[Route, ...]] = (
         operation="grant_array",
         method="POST",
         path="/regions/{name}/grants",
-        summary="A grant for an array's elements. Lenders reject it once the array is sealed or its layout changes.",
+        summary=(
+            "A grant for an array's elements. Waits up to 100 ms while the array is only planned. Lenders reject the "
+            "grant once the array is sealed or its layout changes."
+        ),
         body=ArrayGrantBody,
         reply=ArrayGrant,
         errors=(*REGION_ERRORS, errors.RegionNotReady, errors.AttachmentConflict, errors.NotYet, *WRITE_ERRORS),

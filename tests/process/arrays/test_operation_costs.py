@@ -21,12 +21,17 @@ from tests.process.conftest import MIB, Pool
 from tests.process.programs.one_replica import read_avoiding
 from weft import errors
 from weft.api.client import coordinator_api
+from weft.client.arrays import keep_alive
 from weft.client.formats import tables
 from weft.client.regions.array_link import ArrayLink
+from weft.client.regions.holder_lock import region_key
+from weft.client.regions.temporary_regions import end_abandoned
 
 pytestmark = pytest.mark.process
 
 Cost = Callable[[Callable[[], object]], Counter[str]]
+TRIES = 5
+"""On a busy machine, lenders may take longer than a request for a grant waits. That costs two more requests."""
 TENSORS = {f"layer{number}": np.full(256, number, "f4" if number % 2 else "i2") for number in range(500)}
 
 
@@ -74,7 +79,8 @@ def written_bytes() -> int:
 
 
 def test_small_value_needs_no_attachment_and_no_thread(pool: Pool, cost: Cost) -> None:
-    assert cost(lambda: pool.cluster.share("v", {"epochs": 10})) <= Counter({"requests": 5, "round trips": 1})
+    costs = (cost(lambda: pool.cluster.share("v", {"epochs": 10})) for _ in range(TRIES))
+    assert any(one <= Counter({"requests": 4, "round trips": 1}) for one in costs)
     assert cost(lambda: pool.cluster.shared("v")) == {"requests": 2, "round trips": 1}
 
 
@@ -82,8 +88,11 @@ def test_small_array_is_created_and_deleted_without_polling(
     pool: Pool, cost: Cost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(coordinator_api, "_RELEASE_MS", 20_000)
-    assert cost(lambda: pool.cluster.array("x", (100, 100), "f4")) <= Counter({"requests": 4, "round trips": 1})
-    assert cost(lambda: pool.cluster.delete("x")) == {"requests": 2}
+    costs = []
+    for _ in range(TRIES):
+        costs.append(cost(lambda: pool.cluster.array("x", (100, 100), "f4")))
+        assert cost(lambda: pool.cluster.delete("x")) == {"requests": 2}
+    assert any(one <= Counter({"requests": 3, "round trips": 1}) for one in costs)
     assert pool.cluster.regions() == []
 
 
@@ -146,6 +155,47 @@ def test_table_is_decoded_twice_only_if_it_is_large(
     pq.write_table(table, tmp_path / "t.parquet")
     assert cost(lambda: pool.cluster.load(tmp_path / "t.parquet"))["decodings"] == decodings
     assert pool.cluster.shared("t").equals(table)
+
+
+def test_large_value_is_attached_only_if_its_writing_takes_long(
+    pool: Pool, cost: Cost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    value = np.arange(MIB)
+    monkeypatch.setattr(keep_alive, "_DELAY_S", 3600)
+    assert cost(lambda: pool.cluster.share("v", value))["requests"] <= 5
+    write = ArrayLink.write
+
+    def write_when_attached(link: ArrayLink, *given: Any) -> None:
+        wait_until(lambda: pool.cluster.region(link.key.name).info.attachments)
+        write(link, *given)
+
+    monkeypatch.setattr(keep_alive, "_DELAY_S", 0)
+    monkeypatch.setattr(ArrayLink, "write", write_when_attached)
+    pool.cluster.share("v", value + 1)
+    assert not pool.cluster.region("v").info.attachments
+    assert np.array_equal(pool.cluster.shared("v", copy=True), value + 1)
+
+
+@pytest.mark.parametrize("delay_s", [0, 3600])
+def test_interrupted_share_leaves_no_region(pool: Pool, monkeypatch: pytest.MonkeyPatch, delay_s: int) -> None:
+    def interrupt(link: ArrayLink, *_: object) -> None:
+        wait_until(lambda: delay_s or pool.cluster.region(link.key.name).info.attachments)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(keep_alive, "_DELAY_S", delay_s)
+    monkeypatch.setattr(ArrayLink, "write", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        pool.cluster.share("v", np.arange(MIB))
+    wait_until(lambda: not pool.cluster.regions())
+
+
+def test_replaced_value_outlives_its_creator_while_it_is_read(pool: Pool) -> None:
+    pool.cluster.share("v", np.arange(MIB))
+    name = pool.cluster.region("v").info.name
+    with pool.cluster.region(name).attach("read"):
+        pool.cluster.share("v", "newer")
+        assert pool.cluster.ask(end_abandoned(pool.cluster.coordinator, [region_key(name)])) == {}
+        assert pool.cluster.region(name).info.state == "ready"
 
 
 @pytest.mark.parametrize("value", [7, np.arange(MIB, dtype="u1").reshape(512, 2048)], ids=["fill", "write"])

@@ -109,7 +109,7 @@ class Operations:
     def close_attachment(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., timeout: float | None = ...) -> weft.api.regions.AttachmentDetached:
         """Close an attachment, and report its total page faults. (DELETE /regions/{name}/attachments/{attachment_id})"""
     def grant_array(self, name: str | int, *, holder: str, failed: Sequence[str] = ..., generation: int = ..., repair: bool = ..., forwards: bool = ..., timeout: float | None = ...) -> weft.api.arrays.ArrayGrant:
-        """A grant for an array's elements. Lenders reject it once the array is sealed or its layout changes. (POST /regions/{name}/grants)"""
+        """A grant for an array's elements. Waits up to 100 ms while the array is only planned. Lenders reject the grant once the array is sealed or its layout changes. (POST /regions/{name}/grants)"""
     def publish_region(self, name: str | int, *, alias: str, keeps_existing: bool = ..., seals: bool = ..., timeout: float | None = ...) -> weft.api.regions.RegionInfo:
         """Atomically assign an alias to a sealed region. The previous region is deleted after its last reader detaches. (POST /regions/{name}/publish)"""
     def resize_array(self, name: str | int, *, region_id: str, row_bytes: int, rows: int, appends: bool = ..., seen_position: int = ..., timeout: float | None = ...) -> weft.api.array_rows.Resized:

@@ -36,9 +36,9 @@ def open_array(
     """See `Cluster.array`."""
     dtype = None if dtype is None else numpy_dtype(dtype)
     if shape is None:
-        info, is_new = find_array(session, name, dtype), False
+        info, new_link = find_array(session, name, dtype), None
     else:
-        info, is_new = find_or_create_array(session, name, shape, dtype, replicas, temporary=temporary)
+        info, new_link = find_or_create_array(session, name, shape, dtype, replicas, temporary=temporary)
     if temporary and not info.temporary:
         raise BadArgument(f"{name!r} exists and is not temporary; omit `temporary`, or choose another name")
     keep_alive = KeepAlive(session, info.name) if info.temporary else None
@@ -50,8 +50,7 @@ def open_array(
     if shape is not None and info.state == "ready" and not info.sealed and not info.resizable:
         # Its creator may have died before this. If it cannot be written now, `seal` writes the header.
         with suppress(RegionSealed, AttachmentConflict, NotYet):
-            writer = ArrayLink(session, link.key, brief=True) if is_new else link
-            writer.write((0, [], len(header)), 0, memoryview(header))
+            (new_link or link).write((0, [], len(header)), 0, memoryview(header))
     return Array(link, description, keep_alive)
 
 
@@ -90,7 +89,7 @@ def create_from_data(
     if old is not None:
         raise BadArgument(f"a temporary array cannot replace {name!r}; delete that first")
     description, size_bytes = describe_array(element, source.shape)
-    info = create_region(session, name, size_bytes, description, replicas, temporary=True)
+    info, _ = create_region(session, name, size_bytes, description, replicas, temporary=True, brief=True)
     try:
         array = open_array(session, link_of, name, source.shape, element, replicas, temporary=True)
         change_attributes(session, RegionKey.of(info), attributes)

@@ -2,8 +2,10 @@
 
 import logging
 import os
+import time
 import weakref
 from functools import partial
+from typing import Final
 
 from weft.client.connection.session import Session
 from weft.client.regions import worker_exit
@@ -12,6 +14,9 @@ from weft.client.regions.lease_renewal import LEASE_RENEW_MS
 from weft.client.regions.undetached_attachments import RELEASE_TIMEOUT_S
 from weft.model.errors import AttachmentNotFound, RegionNotFound, WeftError
 from weft.runtime.periodic import PeriodicTasks
+
+_DELAY_S: Final = 1.0
+"""An attachment takes four requests and two writes of the log, which is little compared with this."""
 
 _log = logging.getLogger(__name__)
 
@@ -35,6 +40,35 @@ class KeepAlive:
         self._finish()
 
     close = finish
+
+
+class DelayedKeepAlive:
+    """Becomes a `KeepAlive` after a delay, so that quick work needs no attachment. Lasts until `close`."""
+
+    def __init__(self, session: Session, name: str) -> None:
+        self._session, self._name = session, name
+        self._due_s = time.monotonic() + _DELAY_S
+        self._keep_alive: KeepAlive | None = None
+        self._tasks = PeriodicTasks(f"weft attachment of {name}", [self._attach])
+        self._tasks.start()
+
+    def close(self) -> None:
+        """End the attachment, if there is one. One that is opened too late for this is garbage-collected."""
+        self._tasks.stop()
+        if self._keep_alive is not None:
+            self._keep_alive.close()
+
+    def _attach(self) -> float | None:
+        if (left_s := self._due_s - time.monotonic()) > 0:
+            return left_s
+        try:
+            self._keep_alive = KeepAlive(self._session, self._name)
+        except RegionNotFound:
+            pass
+        except WeftError as failure:
+            _log.info("array %r could not be attached yet: %s", self._name, failure)
+            return LEASE_RENEW_MS / 1000
+        return None
 
 
 def _renew(session: Session, name: str, attachment_id: str) -> float | None:

@@ -14,11 +14,23 @@ from numpy.typing import DTypeLike
 from weft.api.regions import RegionInfo
 from weft.client.connection.session import Session
 from weft.client.formats.element_types import descr_of, dtype_of
+from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_space
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
-from weft.model.errors import ArrayTooLarge, BadArgument, CapacityExceeded, RegionExists, RegionNotFound, RegionNotReady
+from weft.model.errors import (
+    ArrayTooLarge,
+    AttachmentConflict,
+    BadArgument,
+    CapacityExceeded,
+    Misconfigured,
+    NotYet,
+    RegionExists,
+    RegionNotFound,
+    RegionNotReady,
+)
 from weft.model.region import Replicas
+from weft.model.stripes import SMALL_BYTES_MAX
 
 ShapeLike = SupportsIndex | Iterable[SupportsIndex]
 
@@ -48,8 +60,8 @@ def find_array(session: Session, name: str, dtype: DTypeLike | None) -> RegionIn
 
 def find_or_create_array(
     session: Session, name: str, shape: ShapeLike, dtype: DTypeLike | None, replicas: Replicas, *, temporary: bool
-) -> tuple[RegionInfo, bool]:
-    """The region of an array, and whether this has created it. A new one is of float64 unless told otherwise."""
+) -> tuple[RegionInfo, ArrayLink | None]:
+    """The region of an array, and a brief link if this has created it. The default dtype of a new one is float64."""
     element, lengths = _normalized(shape, dtype)
     description, size_bytes = describe_array(element, lengths)
     for attempts_left in reversed(range(_PLANS_MAX)):
@@ -57,7 +69,7 @@ def find_or_create_array(
             info = session.ask(session.coordinator.region_after_deletion(name))
         except RegionNotFound:
             with suppress(RegionExists):
-                return create_region(session, name, size_bytes, description, replicas, temporary=temporary), True
+                return create_region(session, name, size_bytes, description, replicas, temporary=temporary, brief=True)
         else:
             if info.array is None or info.state not in ("planned", "failed"):
                 break
@@ -69,19 +81,34 @@ def find_or_create_array(
             if not attempts_left:
                 raise
             time.sleep(_PAUSE_S)
-    return _checked(info, name, lengths, None if dtype is None else element), False
+    return _checked(info, name, lengths, None if dtype is None else element), None
 
 
 def create_region(
-    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: Replicas, *, temporary: bool
-) -> RegionInfo:
-    """Create the region of an array or a shared value, and wait for its memory. Raises ArrayTooLarge."""
+    session: Session,
+    name: str,
+    size_bytes: int,
+    description: ArrayDescription,
+    replicas: Replicas,
+    *,
+    temporary: bool,
+    brief: bool,
+) -> tuple[RegionInfo, ArrayLink]:
+    """Create the region of an array or a shared value, and wait for its memory. Raises ArrayTooLarge.
+
+    Also returns a link for its first writes. A value's bytes are written only once, so its link borrows connections.
+    """
     if size_bytes >= 2**63:
         raise BadArgument(f"array is too big: {description} would take {size_bytes} bytes")
     for _ in range(_PLANS_MAX):
         info = _plan(session, name, size_bytes, description, replicas, temporary=temporary)
+        link = ArrayLink(session, RegionKey.of(info), borrows=description.descr is None, brief=brief)
+        if size_bytes <= SMALL_BYTES_MAX:
+            # The coordinator holds this request for a moment. The first write asks again, and handles a refusal.
+            with suppress(RegionNotReady, AttachmentConflict, NotYet, Misconfigured):
+                return link.refresh().region, link
         try:
-            return session.ask(session.coordinator.await_ready(name, info))
+            return session.ask(session.coordinator.await_ready(name, info)), link
         except RegionNotReady as error:
             if error.facts.get("state") != "failed":
                 raise

@@ -6,7 +6,7 @@ See `ledger/core/shared_value.py`.
 import re
 import secrets
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from typing import Any, Final, Literal
 
 import numpy as np
@@ -16,14 +16,15 @@ from weft.client.arrays.assigned_value import broadcast_value
 from weft.client.arrays.attributes import change_attributes
 from weft.client.arrays.copying import progress, write_selection
 from weft.client.arrays.indexing import select
-from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.arrays.keep_alive import DelayedKeepAlive, KeepAlive
 from weft.client.arrays.opening import create_region, describe_array
 from weft.client.connection.session import Session
 from weft.client.formats.blocks import BlockSource, prefetched
-from weft.client.regions.array_link import ArrayLink, RegionKey
-from weft.client.regions.deletion import fence_deleted
+from weft.client.regions.array_link import ArrayLink
+from weft.client.regions.deletion import fence_deleted, needs_fence
 from weft.client.regions.holder_lock import HolderLock, region_key
 from weft.client.regions.region import Region
+from weft.client.regions.undetached_attachments import RELEASE_TIMEOUT_S
 from weft.model.array import ArrayDescription
 from weft.model.errors import RegionExists, RegionNotFound, WeftError
 from weft.model.ids import parse_region_name
@@ -72,38 +73,42 @@ def staged(
     unique = f"shared/{name.rpartition('/')[2][:96]}-{secrets.token_hex(8)}"
     lock, is_small = HolderLock(region_key(unique)), size_bytes <= SMALL_BYTES_MAX and description.descr is None
     try:
-        info = create_region(session, unique, size_bytes, description, replicas, temporary=True)
-        keep_alive = None if is_small else KeepAlive(session, unique)
+        _, link = create_region(session, unique, size_bytes, description, replicas, temporary=True, brief=is_small)
     except BaseException:
         lock.abandon()
         raise
-    if keep_alive is not None:
-        lock.release()
-    with _discarded_after_failure(session, unique, lock) if keep_alive is None else closing(keep_alive):
-        yield ArrayLink(session, RegionKey.of(info), brief=is_small)
-        # Only an alias can be moved atomically.
-        old = check_name(session, name, replaces) if replaces == "array or value" else None
-        if old is not None and old.alias is None:
-            Region(session, old).delete()
-        session.ask(session.coordinator.publish(unique, name, keeps_existing=replaces == "nothing"))
-        if old is not None and old.alias is not None and _is_deleted(session, old):
-            fence_deleted(session, old)
-
-
-@contextmanager
-def _discarded_after_failure(session: Session, name: str, lock: HolderLock) -> Iterator[None]:
-    """Stands in for an attachment to a staged region. The `lock` of its name shows whether this process has died."""
+    may_be_published = False
     try:
-        yield
+        with nullcontext() if is_small else closing(DelayedKeepAlive(session, unique)):
+            yield link
+            # Only an alias can be moved atomically.
+            old = check_name(session, name, replaces) if replaces == "array or value" else None
+            if old is not None and old.alias is None:
+                Region(session, old).delete()
+            may_be_published = True
+            session.ask(session.coordinator.publish(unique, name, keeps_existing=replaces == "nothing"))
     except BaseException:
-        # The end of an attachment deletes it only if it is temporary. A request that timed out may have published it.
-        try:
-            KeepAlive(session, name).close()
-        except WeftError:
-            lock.abandon()
+        _discard(session, unique, lock, may_be_published=may_be_published)
         raise
     finally:
         lock.release()
+    if old is not None and old.alias is not None and needs_fence(old) and _is_deleted(session, old):
+        fence_deleted(session, old)
+
+
+def _discard(session: Session, name: str, lock: HolderLock, *, may_be_published: bool) -> None:
+    """Delete a staged region, or else leave that to whoever finds the `lock` of its name abandoned."""
+    try:
+        if may_be_published:
+            # The end of an attachment deletes it only if it is still temporary.
+            KeepAlive(session, name).close()
+        else:
+            session.ask(session.coordinator.delete_region(name, force=True, timeout_s=RELEASE_TIMEOUT_S))
+    except RegionNotFound:
+        pass
+    except WeftError as failure:
+        if failure.facts.get("state") != "deleting":
+            lock.abandon()
 
 
 def _is_deleted(session: Session, replaced: RegionInfo) -> bool:

@@ -132,14 +132,18 @@ def _any_grant(_: ArrayGrant) -> None:
 class ArrayLink:
     """One process's access to an array. Threads may share it.
 
-    One that `repairs` may write to a sealed array, and raises RegionNotSealed once that has been unsealed. One that is
-    `brief` is for a few small operations: it borrows its connections, and writes to every replica itself, in no order.
+    One that `repairs` may write to a sealed array, and raises RegionNotSealed once that has been unsealed. One that
+    `borrows` uses the session's connections, so a failed write may arrive late: it must not change a byte twice. One
+    that is `brief` is for a few small operations: it borrows, and writes to every replica itself, in no order.
     """
 
-    def __init__(self, session: Session, key: RegionKey, *, repairs: bool = False, brief: bool = False) -> None:
+    def __init__(
+        self, session: Session, key: RegionKey, *, repairs: bool = False, borrows: bool = False, brief: bool = False
+    ) -> None:
         self._session = session
         self.key = key
         self._repairs = repairs
+        self._borrows = borrows or brief
         self._is_brief = brief
         self.bytes_per_s = 0.0
         """The bandwidth of the last large transfer; 0 before the first."""
@@ -282,7 +286,7 @@ class ArrayLink:
     def _attempt[T](self, operation: Callable[[ArrayChannel, _Access], T], check: Check, writes: bool) -> T:
         self._session.follow_secret()
         # Many arrays are read only once. Writes stay on this link's channels, which fence their failed predecessors.
-        idle, channel = self._take_channel(borrows=self._is_brief or (self._access is None and not writes))
+        idle, channel = self._take_channel(borrows=self._borrows or (self._access is None and not writes))
         try:
             access, failures = self._access or self._replace(None), None
             while True:

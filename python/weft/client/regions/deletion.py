@@ -21,14 +21,18 @@ _LAST: Final = Generation(2**62)
 _GRANT_MS: Final = 3_600_000
 
 
+def needs_fence(info: RegionInfo) -> bool:
+    """Whether programs may go on using a region after its deletion: it is attached, or an array."""
+    return bool(info.attachments) or (info.array is not None and info.array.descr is not None)
+
+
 def fence_deleted(session: Session, info: RegionInfo) -> None:
     """Show each lender a grant that outdates all others. Call it once the coordinator has accepted the deletion.
 
     A lender that refuses it has released the region already. One that this machine cannot reach learns of the deletion
     from the coordinator.
     """
-    is_indexed = info.array is not None and info.array.descr is not None
-    if not (is_indexed or info.attachments):
+    if not needs_fence(info):
         return
     try:
         secret = session.secret

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
+from typing import Final
 
 from msgspec import structs
 
@@ -26,9 +27,12 @@ from weft.model.commands import Command, PublishRegion, SealRegion
 from weft.model.errors import NotYet, RegionNotFound
 from weft.model.grant import Grant
 from weft.model.ids import NodeId, RegionName, parse_region_name, refuse_dot_segment
-from weft.model.region import Region
+from weft.model.region import Region, RegionState
 from weft.model.version import VERSION
 from weft.runtime.interfaces import Clock
+
+_PLANNED_MS_MAX: Final = 100
+"""Lenders reserve a small array within milliseconds, so its creator waits for that and gets a grant in one request."""
 
 
 @dataclass
@@ -49,6 +53,7 @@ class ArrayHandlers:
     async def grant_array(self, call: Call) -> ArrayGrant:
         """POST /regions/{name}/grants."""
         name, body = parse_region_name(call.path["name"]), call.body
+        await self._changes.until(lambda: not self._is_planned(name), _PLANNED_MS_MAX)
         region = usable_region(self._writer.state, name)
         if not region.sealed and not takes_writers(region):
             await self._lapsed.release(name)
@@ -98,6 +103,9 @@ class ArrayHandlers:
         # In one batch, they wake the lenders once.
         await asyncio.gather(*(self._writer.submit(command, call.cause) for command in commands))
         return region_info(existing_region(self._writer.state, name), [])
+
+    def _is_planned(self, name: RegionName) -> bool:
+        return existing_region(self._writer.state, name).state is RegionState.PLANNED
 
     def _array(self, name: RegionName) -> Region:
         """The array of this name, if its elements may be accessed now."""
