@@ -16,6 +16,7 @@ import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,7 @@ from weft.client.cluster import Cluster
 from weft.client.regions.array_link import RegionKey
 from weft.client.regions.attachment import Attachment
 from weft.client.regions.region import Region
+from weft.client.regions.temporary_regions import with_space
 from weft.dataplane import RegionFile
 from weft.frontends.mount.errors_and_attributes import (
     Changes,
@@ -40,6 +42,7 @@ from weft.frontends.mount.open_files import OpenFiles, SharedFile
 from weft.model.actor import user_of
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import BadArgument, CapacityExceeded, QuotaExceeded, RegionInUse, RegionNotFound
+from weft.model.region import Replicas
 from weft.model.sizes import format_size
 from weft.model.stripes import STRIPE_BYTES, stripes_for
 
@@ -217,9 +220,9 @@ class RegionsFolder:
         assert name is not None, "a file without a path is not stored"
         if not size_bytes:
             raise BadArgument(f"region {name!r} would be empty, and a region has at least one byte")
-        replicas = self._end_replaced(name, size_bytes) if name in self._made else None
+        replaced = self._end_replaced(name, size_bytes) if name in self._made else None
         with Path(f"/proc/self/fd/{file.descriptor}").open("rb") as source:
-            made = self._cluster.region(name, size=size_bytes, replicas=replicas)
+            made = self._plan(name, size_bytes, replaced)
             try:
                 with made.attach("exclusive", local=_COPIED_LOCAL_BYTES) as memory:
                     for offset in range(0, size_bytes, _PART_BYTES):
@@ -232,13 +235,21 @@ class RegionsFolder:
         file.stored_identity = _entry(made.info).identity
         self._forget_list()
 
-    def _end_replaced(self, name: str, size_bytes: int) -> int | None:
-        """Delete the region that a file replaces, if the new one will have space. Returns its replicas."""
-        replicas = None
+    def _plan(self, name: str, size_bytes: int, replaced: RegionInfo | None) -> Region:
+        """A new region. With more replicas than the one it has `replaced`, it could fail to fit when that is gone."""
+        if replaced is None:
+            return self._cluster.region(name, size=size_bytes)
+        replicas: Replicas = "default" if replaced.has_default_replicas else replaced.replicas
+        plan = partial(self._cluster.coordinator.find_or_plan_region, name, size_bytes, replicas=replicas)
+        return Region(self._cluster, with_space(self._cluster, lambda: self._cluster.ask(plan())))
+
+    def _end_replaced(self, name: str, size_bytes: int) -> RegionInfo | None:
+        """Delete the region that a file replaces, if the new one will have space. Returns what it was."""
+        replaced = None
         with suppress(RegionNotFound):
             before = self._cluster.region(name)
-            # With more replicas than the old one, it could fail to fit when that is gone.
-            replicas = None if before.info.has_default_replicas else before.info.replicas
+            replaced = before.info
+            _check_lenders(replaced)
             free_bytes = self._cluster.capacity().free_bytes // before.info.replicas + before.size_bytes
             if size_bytes > free_bytes:
                 raise CapacityExceeded(
@@ -250,7 +261,7 @@ class RegionsFolder:
             self._check_quota(before.info, size_bytes)
             before.delete()
         self._made.discard(name)
-        return replicas
+        return replaced
 
     def _check_quota(self, before: RegionInfo, size_bytes: int) -> None:
         """Raise `QuotaExceeded` if a region of this size does not fit in place of another."""
@@ -311,6 +322,15 @@ class _OpenRegion:
     def close(self) -> None:
         """End this program's view."""
         self._folder.close_region(self._path, self._attached)
+
+
+def _check_lenders(before: RegionInfo) -> None:
+    """Raise `CapacityExceeded` if the pool may lack lenders for a region's replicas. The default number adapts."""
+    if not before.has_default_replicas and before.replicas > 1 and before.condition == "degraded":
+        raise CapacityExceeded(
+            f"region {before.name!r} stays as it is: it has fewer than its {before.replicas} replicas, and so might "
+            "its new content; wait for its repair, or delete it first"
+        )
 
 
 @contextmanager
