@@ -71,15 +71,23 @@ def staged(
     Until then it is temporary, so it is deleted if the block fails or this process dies.
     """
     unique = f"shared/{name.rpartition('/')[2][:96]}-{secrets.token_hex(8)}"
-    lock, is_small = HolderLock(region_key(unique)), size_bytes <= SMALL_BYTES_MAX and description.descr is None
+    lock, is_value = HolderLock(region_key(unique)), description.descr is None
+    is_small = is_value and size_bytes <= SMALL_BYTES_MAX
+    keep_alive: KeepAlive | DelayedKeepAlive | None = None
     try:
         _, link = create_region(session, unique, size_bytes, description, replicas, temporary=True, brief=is_small)
+        if not is_value:
+            # Others can open an array, and the end of their attachment would delete one that has no other.
+            keep_alive = KeepAlive(session, unique)
+            lock.release()
+        elif not is_small:
+            keep_alive = DelayedKeepAlive(session, unique)
     except BaseException:
         lock.abandon()
         raise
     may_be_published = False
     try:
-        with nullcontext() if is_small else closing(DelayedKeepAlive(session, unique)):
+        with nullcontext() if keep_alive is None else closing(keep_alive):
             yield link
             # Only an alias can be moved atomically.
             old = check_name(session, name, replaces) if replaces == "array or value" else None
@@ -88,7 +96,8 @@ def staged(
             may_be_published = True
             session.ask(session.coordinator.publish(unique, name, keeps_existing=replaces == "nothing"))
     except BaseException:
-        _discard(session, unique, lock, may_be_published=may_be_published)
+        if is_value:
+            _discard(session, unique, lock, may_be_published=may_be_published)
         raise
     finally:
         lock.release()
@@ -97,7 +106,7 @@ def staged(
 
 
 def _discard(session: Session, name: str, lock: HolderLock, *, may_be_published: bool) -> None:
-    """Delete a staged region, or else leave that to whoever finds the `lock` of its name abandoned."""
+    """Delete a staged value, or else leave that to whoever finds the `lock` of its name abandoned."""
     try:
         if may_be_published:
             # The end of an attachment deletes it only if it is still temporary.
