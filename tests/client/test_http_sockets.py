@@ -1,5 +1,6 @@
-"""The synchronous transport reads every form of response, and reuses only connections that can carry a request."""
+"""The transports read every form of response, and reuse only connections that can carry a request."""
 
+import asyncio
 import socket
 import ssl
 import threading
@@ -9,9 +10,10 @@ from dataclasses import dataclass, field
 from unittest.mock import Mock
 
 import pytest
+import uvloop
 
 from weft.api.client.encryption import PROBE
-from weft.api.client.http import SyncHttpxHttp
+from weft.api.client.http import AsyncHttpxHttp, SyncHttpxHttp
 from weft.model.errors import Disconnected, TimedOut
 from weft.runtime.http_exchange import ResponseParser
 from weft.runtime.http_sockets import SocketTransport
@@ -19,6 +21,25 @@ from weft.runtime.httpx_import import httpx
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 DEADLINE_S = 30
+
+
+class InEventLoop:
+    """The asynchronous client, whose event loop runs only during its calls."""
+
+    def __init__(self, url: str, new_loop) -> None:
+        self._http, self._runner = AsyncHttpxHttp(url), asyncio.Runner(loop_factory=new_loop)
+
+    def send(self, request, timeout_s: float):
+        return self._runner.run(self._http.send(request, timeout_s))
+
+    def close(self) -> None:
+        with self._runner:
+            self._runner.run(self._http.close())
+
+
+@pytest.fixture(params=[None, asyncio.new_event_loop, uvloop.new_event_loop], ids=["sync", "asyncio", "uvloop"])
+def connect(request):
+    return SyncHttpxHttp if request.param is None else lambda url: InEventLoop(url, request.param)
 
 
 @dataclass
@@ -69,8 +90,8 @@ def serving(response: bytes, *, closes: bool = False) -> Iterator[Server]:
     ],
     ids=["length", "chunked", "interim", "until closed", "announced close", "two responses", "closed while idle"],
 )
-def test_connection_is_reused_if_possible(response: bytes, closes: bool, connections: int) -> None:
-    with serving(response, closes=closes) as server, closing(SyncHttpxHttp(server.url)) as http:
+def test_connection_is_reused_if_possible(response: bytes, closes: bool, connections: int, connect) -> None:
+    with serving(response, closes=closes) as server, closing(connect(server.url)) as http:
         for _ in range(2):
             answer = http.send(PROBE, DEADLINE_S)
             assert (answer.status, answer.body, answer.headers.get("link")) == (200, b"ok", None)
@@ -89,25 +110,25 @@ def test_connection_is_reused_if_possible(response: bytes, closes: bool, connect
     ],
     ids=["nothing", "short", "no last chunk", "not HTTP", "endless header"],
 )
-def test_incomplete_response_is_an_error(response: bytes, closes: bool) -> None:
+def test_incomplete_response_is_an_error(response: bytes, closes: bool, connect) -> None:
     with (
         serving(response, closes=closes) as server,
-        closing(SyncHttpxHttp(server.url)) as http,
+        closing(connect(server.url)) as http,
         pytest.raises(Disconnected),
     ):
         http.send(PROBE, DEADLINE_S)
 
 
-def test_connection_is_closed_after_a_timeout() -> None:
-    with serving(b"") as server, closing(SyncHttpxHttp(server.url)) as http:
+def test_connection_is_closed_after_a_timeout(connect) -> None:
+    with serving(b"") as server, closing(connect(server.url)) as http:
         with pytest.raises(TimedOut):
             http.send(PROBE, 0.05)
         assert server.closed.wait(DEADLINE_S)
 
 
-def test_cookie_of_a_proxy_is_returned() -> None:
+def test_cookie_of_a_proxy_is_returned(connect) -> None:
     response = OK.replace(b"OK\r\n", b"OK\r\nset-cookie: backend=2\r\n")
-    with serving(response) as server, closing(SyncHttpxHttp(server.url)) as http:
+    with serving(response) as server, closing(connect(server.url)) as http:
         for _ in range(2):
             http.send(PROBE, DEADLINE_S)
         assert [b"backend=2" in request for request in server.requests[0]] == [False, True]
@@ -134,8 +155,8 @@ def test_exception_of_a_signal_handler_is_not_taken_for_a_bad_response(
         assert server.closed.wait(DEADLINE_S)
 
 
-def test_trailer_is_not_taken_for_a_header() -> None:
+def test_trailer_is_not_taken_for_a_header(connect) -> None:
     response = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nlink: </a>\r\n\r\n"
-    with serving(response) as server, closing(SyncHttpxHttp(server.url)) as http:
+    with serving(response) as server, closing(connect(server.url)) as http:
         answer = http.send(PROBE, DEADLINE_S)
         assert (answer.body, answer.headers.get("link")) == (b"ok", None)

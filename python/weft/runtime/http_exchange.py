@@ -6,6 +6,8 @@ import httptools
 
 from weft.runtime.httpx_import import httpx
 
+IDLE_S_MAX: Final = 5.0
+"""As in httpx. Servers and proxies keep an idle connection for longer, so they seldom close one under a request."""
 _HEAD_BYTES_MAX: Final = 256 << 10
 """Far more than any server's headers. It keeps another kind of server from filling the memory."""
 

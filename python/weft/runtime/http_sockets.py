@@ -14,11 +14,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple, override
 
-from weft.runtime.http_exchange import ResponseParser, encode_request
+from weft.runtime.http_exchange import IDLE_S_MAX, ResponseParser, encode_request
 from weft.runtime.httpx_import import httpx
 
-_IDLE_S_MAX: Final = 5.0
-"""As in httpx. Servers and proxies keep an idle connection for longer, so they seldom close one under a request."""
 _PART_BYTES: Final = 64 << 10
 
 
@@ -105,7 +103,7 @@ class SocketTransport(httpx.BaseTransport):
 def _take_open(idle: deque[_Idle]) -> socket.socket | None:
     """The last used connection that the server has not closed. Closes those that have expired."""
     with suppress(IndexError):
-        while time.monotonic() - idle[0].since_s > _IDLE_S_MAX:
+        while time.monotonic() - idle[0].since_s > IDLE_S_MAX:
             idle.popleft().connection.close()
         while True:
             connection, poll = idle.pop().connection, select.poll()

@@ -236,7 +236,7 @@ class AsyncHttpxHttp:
         self._url = url
         self._transport = transport
         self._encryption = encryption or CoordinatorEncryption(url)
-        self._pools: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, dict[_Security, HttpPool]] = (
+        self._pools: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, dict[tuple[_Security, bool], HttpPool]] = (
             weakref.WeakKeyDictionary()
         )
 
@@ -270,7 +270,7 @@ class AsyncHttpxHttp:
         request, security = _secured(self._url, request, self._encryption)
         with _map_errors(self._url, request, quiet_s, security) as attempt:
             async with (
-                self._pool(security).lease(quiet_s) as client,
+                self._pool(security, streams=True).lease(quiet_s) as client,
                 client.stream(**_call(self._url, request, quiet_s, security, self._failover)) as answer,
             ):
                 attempt.is_answered = True
@@ -285,7 +285,7 @@ class AsyncHttpxHttp:
     async def _send(self, request: Request, timeout_s: float) -> Response:
         request, security = _secured(self._url, request, self._encryption)
         with _map_errors(self._url, request, timeout_s, security):
-            async with self._pool(security).lease(timeout_s) as client:
+            async with self._pool(security, streams=not self._is_trusted).lease(timeout_s) as client:
                 call = _call(self._url, request, timeout_s, security, self._failover)
                 if self._is_trusted:
                     response = _response(await client.send(_build(call, client.cookies), auth=call["auth"]))
@@ -302,21 +302,28 @@ class AsyncHttpxHttp:
         for pool in self._pools.pop(asyncio.get_running_loop(), {}).values():
             await pool.close()
 
-    def _pool(self, security: _Security) -> "HttpPool":
+    def _pool(self, security: _Security, *, streams: bool) -> "HttpPool":
         import asyncio
 
         from weft.runtime.http_pool import HttpPool
 
         pools = self._pools.setdefault(asyncio.get_running_loop(), {})
-        if security not in pools:
-            hooks: Any = {
-                "request": [_guard_async] if security.listener == "own" else [],
-                "response": [_refuse_compressed],
-            }
-            settings = _settings(security, self._encryption) | {"event_hooks": hooks}
-            connect = partial(_AsyncClient, transport=self._transport, **settings)
-            pools[security] = HttpPool(connect, _CONNECTIONS_MAX)
-        return pools[security]
+        if (security, streams) not in pools:
+            settings = _settings(security, self._encryption)
+            connect = partial(self._new_stream_client if streams else self._new_client, security, settings)
+            pools[security, streams] = HttpPool(connect, _CONNECTIONS_MAX)
+        return pools[security, streams]
+
+    def _new_client(self, security: _Security, settings: dict[str, Any]) -> httpx.AsyncClient:
+        from weft.runtime.http_async_sockets import AsyncSocketTransport
+
+        vet = _vet if security.listener == "own" else None
+        transport = self._transport or AsyncSocketTransport(settings["verify"], vet)
+        return _AsyncClient(transport=transport, event_hooks={"response": [_refuse_compressed]}, trust_env=False)
+
+    def _new_stream_client(self, security: _Security, settings: dict[str, Any]) -> httpx.AsyncClient:
+        hooks: Any = {"request": [_guard_async] if security.listener == "own" else [], "response": [_refuse_compressed]}
+        return _AsyncClient(transport=self._transport, event_hooks=hooks, **settings)
 
 
 class _Attempt:
