@@ -125,9 +125,10 @@ int main(void) {
 """
 
 
-def test_direct_calls_change_no_address_of_a_function(pool, tmp_path):
+@pytest.mark.parametrize("linkage", ["-fno-plt", "-mcmodel=large"])
+def test_direct_calls_change_no_address_of_a_function(pool, tmp_path, linkage):
     program = str(tmp_path / "compares")
-    compile_ = ["cc", "-D_GNU_SOURCE", "-fPIE", "-pie", "-fno-plt", "-pthread", "-xc", "-", "-ldl", "-o", program]
+    compile_ = ["cc", "-D_GNU_SOURCE", "-fPIE", "-pie", linkage, "-pthread", "-xc", "-", "-ldl", "-o", program]
     subprocess.run(compile_, input=SAME_ADDRESS, text=True, check=True)
     assert output_of(pool, program, local="2GiB") == natively(program) == ["same"]
 

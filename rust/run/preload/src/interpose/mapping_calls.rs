@@ -105,10 +105,10 @@ pub unsafe fn map(
     let is_read_only = protection != libc::PROT_NONE && protection & PROT_WRITE == 0;
     let (is_pageable, is_fixed) =
         (flags & KIND == MAP_PRIVATE | MAP_ANONYMOUS && !is_read_only, flags & MAP_FIXED != 0);
-    let Some(access) = (is_pageable || is_fixed).then(|| access(Access::shared)).flatten() else { return call(flags) };
-    // Without `MAP_NORESERVE`, the kernel refuses more than the machine has.
+    // Without `MAP_NORESERVE`, the kernel refuses more than the machine has. This may wait, so it holds no lock.
     let is_granted = protection == libc::PROT_NONE || flags & libc::MAP_NORESERVE != 0 || !is_pageable;
     let reserving = if is_granted || tracking::may_hold(len) { libc::MAP_NORESERVE } else { 0 };
+    let Some(access) = (is_pageable || is_fixed).then(|| access(Access::shared)).flatten() else { return call(flags) };
     let adjusted = if is_pageable { flags & !libc::MAP_POPULATE | reserving } else { flags };
     let replaced = if is_fixed { pages_at(at, len) } else { 0..0 };
     let (mapped, was_known) = unmapping(&access, replaced, MAP_FAILED, || call(adjusted));

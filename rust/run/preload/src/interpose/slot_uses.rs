@@ -1,6 +1,6 @@
 //! Finds the slots that an object only calls through, although they could give it a function's address.
 //!
-//! Code that was built with `-fno-plt`, as Rust's and many builds of Python are, calls through such slots. Replacing one that is
+//! Code that was built with `-fno-plt`, as many builds of Python are, calls through such slots. Replacing one that is
 //! also read would change a function's address, which a program may compare with that from another object.
 
 use std::ops::Range;
@@ -10,8 +10,9 @@ use weft_sys::memory::{PAGE_BYTES, Span};
 
 /// The search takes about half a millisecond for each MiB, and reads all of the code.
 const CODE_BYTES_MAX: usize = 16 << 20;
-/// `call` and `jmp`, through an address relative to the next instruction.
-const CALLS: [[u8; 2]; 2] = [[0xff, 0x15], [0xff, 0x25]];
+/// These go through an address relative to the next instruction.
+const CALL: [u8; 2] = [0xff, 0x15];
+const JUMP: [u8; 2] = [0xff, 0x25];
 
 /// Those of these slots to which the object's code refers only in calls. Any bytes that could be another reference count as one.
 pub fn only_called(object: &Object, slots: &[usize]) -> Vec<usize> {
@@ -23,9 +24,11 @@ pub fn only_called(object: &Object, slots: &[usize]) -> Vec<usize> {
     for segment in object.code() {
         // SAFETY: the segment is readable, and the process has no other thread.
         let code = unsafe { std::slice::from_raw_parts(segment.start as *const u8, segment.len()) };
-        for_each_reference(code, slots, |slot, opcode| {
-            let kind = if CALLS.contains(&opcode) { &mut called } else { &mut read };
-            kind.push(slot);
+        for_each_reference(code, slots, |slot, opcode| match opcode {
+            CALL => called.push(slot),
+            // A jump alone may be the linker's stub for code of the large model, whose reads this cannot see.
+            JUMP => {}
+            _ => read.push(slot),
         });
     }
     slots.iter().copied().filter(|slot| called.contains(slot) && !read.contains(slot)).collect()

@@ -23,7 +23,9 @@ pub fn uncounted_bytes(job: &Job) -> u64 {
         return 0;
     }
     if FREE_BYTES.load(Ordering::Relaxed) == UNKNOWN {
-        FREE_BYTES.store(threads::as_ours(|| await_answer(job)).unwrap_or(0), Ordering::Relaxed);
+        // The process may lack a descriptor only for now.
+        let Ok(free_bytes) = threads::as_ours(|| await_answer(job)) else { return 0 };
+        FREE_BYTES.store(free_bytes, Ordering::Relaxed);
     }
     FREE_BYTES.load(Ordering::Relaxed)
 }
@@ -36,7 +38,7 @@ fn await_answer(job: &Job) -> io::Result<u64> {
         }
         let _ = rustix::thread::nanosleep(&PAUSE.try_into().expect("milliseconds"));
     }
-    Err(io::ErrorKind::TimedOut.into())
+    Ok(0)
 }
 
 fn ask(job: &Job) -> io::Result<Option<u64>> {
