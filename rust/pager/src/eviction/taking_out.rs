@@ -278,7 +278,10 @@ impl Evictor {
 fn is_temporary(why: &Why, waited: Duration) -> bool {
     match why {
         Why::Changing => true,
-        Why::Failed(error) => error.kind() == io::ErrorKind::OutOfMemory && waited < SHORTAGE_MAX,
+        // Without userfaultfd, the page is written to a memfd, which may be full instead.
+        Why::Failed(error) => {
+            matches!(error.kind(), io::ErrorKind::OutOfMemory | io::ErrorKind::StorageFull) && waited < SHORTAGE_MAX
+        }
         _ => false,
     }
 }
@@ -331,6 +334,7 @@ mod tests {
     fn page_stays_in_staging_while_memory_is_short() {
         let failed = |code| Why::Failed(io::Error::from_raw_os_error(code));
         assert!(is_temporary(&failed(libc::ENOMEM), Duration::ZERO));
+        assert!(is_temporary(&failed(libc::ENOSPC), Duration::ZERO));
         assert!(!is_temporary(&failed(libc::ENOMEM), SHORTAGE_MAX));
         assert!(!is_temporary(&failed(libc::EINVAL), Duration::ZERO));
         assert!(!is_temporary(&Why::Exited, Duration::ZERO));
