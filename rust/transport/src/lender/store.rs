@@ -39,6 +39,9 @@ const PROMISED_PART: u64 = 4;
 
 /// How long a reservation waits for the memory of a released extent, which a thread may still be spilling or sending.
 const FREEING_MAX: Duration = Duration::from_secs(2);
+/// Small extents may take this part of the spare memory, for this long after it was measured.
+const CREDIT_PART: u64 = 256;
+const CREDIT_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// One region's extents on this server, behind their gate.
 struct Served {
@@ -71,6 +74,8 @@ pub struct Store {
     /// Held from checking the available memory until it is promised or allocated.
     allocating: Mutex<()>,
     released_at: Mutex<Option<Instant>>,
+    /// What small extents may still take without a new measurement of the memory, and when that was last measured.
+    small_credit: Mutex<Option<(u64, Instant)>>,
     /// The extents that another process may continue with. This also keeps the files of their parcel open.
     frozen: Mutex<Vec<Arc<Extent>>>,
 }
@@ -143,7 +148,7 @@ impl Store {
             if self.is_reserved(region_id, index, STRIPE_BYTES)? {
                 return Ok(());
             }
-            let slot = self.await_memory(small_bytes).and_then(|()| self.slabs.allocate(small_bytes as usize));
+            let slot = self.await_small_memory(small_bytes).and_then(|()| self.slabs.allocate(small_bytes as usize));
             let slot = slot.map_err(|error| no_memory(region_id, index, small_bytes, &error))?;
             self.insert(region_id, index, generation, Memory::Small(slot)).map(drop)
         };
@@ -350,6 +355,20 @@ impl Store {
             std::thread::sleep(FREEING_MAX / 200);
         }
         Ok(())
+    }
+
+    /// The same for a small extent. A measurement reads about twenty files, which takes longer than the reservation.
+    fn await_small_memory(&self, len: u64) -> io::Result<()> {
+        let mut credit = self.small_credit.lock_unpoisoned();
+        if credit.is_none_or(|(left, at)| left < len || clock::since(at) > CREDIT_AGE_MAX) {
+            *credit = unpromised_memory().map(|memory| (memory.spare() / CREDIT_PART, clock::now()));
+        }
+        if let Some((left, _)) = credit.as_mut().filter(|(left, _)| *left >= len) {
+            *left -= len;
+            return Ok(());
+        }
+        drop(credit);
+        self.await_memory(len)
     }
 
     /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
