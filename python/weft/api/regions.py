@@ -168,9 +168,13 @@ class WaitQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class DeletionQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Whether to close open attachments first, and how long to wait until the lenders have released the region."""
+    """Whether to close open attachments first, and how long to wait until the lenders have released the region.
+
+    With `if_temporary`, a region that is not temporary stays.
+    """
 
     force: bool = False
+    if_temporary: bool = False
     wait_ms: WaitMs = 0
 
 

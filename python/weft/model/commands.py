@@ -305,6 +305,8 @@ class DeleteRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
     name: RegionName
     force: bool = False
+    if_temporary: bool = False
+    """Whether to do nothing if the region has been published meanwhile."""
 
 
 class FinishRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):

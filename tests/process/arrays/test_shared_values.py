@@ -8,6 +8,7 @@ from datetime import date
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pandas as pd
@@ -16,10 +17,15 @@ import polars.testing
 import pyarrow as pa
 import pyarrow.compute
 import pytest
+from msgspec import structs
 
 from harness.waiting import wait_until
 from tests.process.conftest import DEADLINE_S, MIB, Pool
 from weft import errors
+from weft.client.arrays import staging
+from weft.client.regions.holder_lock import HolderLock, all_abandoned, region_key
+from weft.client.regions.temporary_regions import end_abandoned
+from weft.model.errors import ArrayTooLarge
 
 pytestmark = pytest.mark.process
 
@@ -206,6 +212,28 @@ def test_killed_share_leaves_the_old_value_and_nothing_else(pool: Pool) -> None:
     assert child.wait(DEADLINE_S) == -9
     assert pool.cluster.shared("v") == "old"
     wait_until(lambda: len(pool.cluster.regions()) == 1)
+
+
+def test_value_that_is_published_while_its_dead_writer_is_cleaned_up_stays(pool: Pool) -> None:
+    pool.cluster.share("v", "new")
+    [region] = pool.cluster.regions()
+    session = region._session
+    listed_before = structs.replace(region.info, alias=None, temporary=True, sealed=False)
+
+    def regions():
+        return structs.replace((yield from session.coordinator.regions()), regions=[listed_before])
+
+    session.ask(end_abandoned(Mock(wraps=session.coordinator, regions=regions), [region_key(region.info.name)]))
+    assert pool.cluster.shared("v") == "new"
+
+
+def test_refused_share_leaves_no_lock(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
+    locks = []
+    monkeypatch.setattr(staging, "HolderLock", lambda key: locks.append(key) or HolderLock(key))
+    with pytest.raises(ArrayTooLarge):
+        pool.cluster.share("v", np.broadcast_to(np.uint8(1), 1 << 40))
+    assert len(locks) == 1
+    assert locks[0] not in all_abandoned()
 
 
 def test_other_objects_need_pickles_to_be_allowed_on_both_sides(pool: Pool) -> None:

@@ -441,6 +441,11 @@ class CoordinatorApi:
         """Delete a region; with `force`, closes its attachments first."""
         return self._ask("delete_region", RegionDeleting, timeout_s, name, query=_given(force=force))
 
+    def delete_staged(self, name: str, timeout_s: float | None = None) -> Flow[RegionDeleting]:
+        """Delete an array or a value unless it is published now. Raises RegionInUse if it has readers."""
+        deleting = self._ask("delete_region", RegionDeleting, timeout_s, name, query=_given(if_temporary=True))
+        return self._needing(deleting, "if_temporary", "conditional deletions")
+
     def release_region(self, name: str, *, force: bool) -> Flow[RegionDeleting]:
         """As `delete_region`, and wait a moment for the lenders to release it."""
         query = _given(force=force, wait_ms=_RELEASE_MS)

@@ -26,7 +26,7 @@ from weft.client.regions.holder_lock import HolderLock, region_key
 from weft.client.regions.region import Region
 from weft.client.regions.undetached_attachments import RELEASE_TIMEOUT_S
 from weft.model.array import ArrayDescription
-from weft.model.errors import RegionExists, RegionNotFound, WeftError
+from weft.model.errors import CapacityExceeded, QuotaExceeded, RegionExists, RegionInUse, RegionNotFound, WeftError
 from weft.model.ids import parse_region_name
 from weft.model.region import Replicas
 
@@ -82,10 +82,12 @@ def staged(
             lock.release()
         elif not is_small:
             keep_alive = DelayedKeepAlive(session, unique)
+    except CapacityExceeded, QuotaExceeded:
+        lock.release()
+        raise
     except BaseException:
         lock.abandon()
         raise
-    may_be_published = False
     try:
         with nullcontext() if keep_alive is None else closing(keep_alive):
             yield link
@@ -93,11 +95,10 @@ def staged(
             old = check_name(session, name, replaces) if replaces == "array or value" else None
             if old is not None and old.alias is None:
                 Region(session, old).delete()
-            may_be_published = True
             session.ask(session.coordinator.publish(unique, name, keeps_existing=replaces == "nothing"))
     except BaseException:
         if is_value:
-            _discard(session, unique, lock, may_be_published=may_be_published)
+            _discard(session, unique, lock)
         raise
     finally:
         lock.release()
@@ -105,19 +106,15 @@ def staged(
         fence_deleted(session, old)
 
 
-def _discard(session: Session, name: str, lock: HolderLock, *, may_be_published: bool) -> None:
+def _discard(session: Session, name: str, lock: HolderLock) -> None:
     """Delete a staged value, or else leave that to whoever finds the `lock` of its name abandoned."""
     try:
-        if may_be_published:
-            # The end of an attachment deletes it only if it is still temporary.
-            KeepAlive(session, name).close()
-        else:
-            session.ask(session.coordinator.delete_region(name, force=True, timeout_s=RELEASE_TIMEOUT_S))
-    except RegionNotFound:
+        # A request that has timed out may have published it.
+        session.ask(session.coordinator.delete_staged(name, RELEASE_TIMEOUT_S))
+    except RegionNotFound, RegionInUse:
         pass
-    except WeftError as failure:
-        if failure.facts.get("state") != "deleting":
-            lock.abandon()
+    except WeftError:
+        lock.abandon()
 
 
 def _is_deleted(session: Session, replaced: RegionInfo) -> bool:

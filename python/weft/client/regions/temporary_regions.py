@@ -12,10 +12,11 @@ from collections.abc import Callable, Collection
 from weft import config
 from weft.api.client.coordinator_api import CoordinatorApi
 from weft.api.client.flow import Flow
+from weft.api.regions import RegionInfo
 from weft.client.connection.session import Session
 from weft.client.regions.holder_lock import all_abandoned, forget, region_key
 from weft.client.regions.region_layout import is_moving
-from weft.model.errors import AttachmentNotFound, CapacityExceeded, QuotaExceeded, RegionNotFound, TimedOut
+from weft.model.errors import AttachmentNotFound, CapacityExceeded, QuotaExceeded, RegionInUse, RegionNotFound, TimedOut
 
 
 def with_space[Answer](session: Session, plan: Callable[[], Answer]) -> Answer:
@@ -64,15 +65,25 @@ def end_abandoned(coordinator: CoordinatorApi, abandoned: Collection[str]) -> Fl
             with contextlib.suppress(AttachmentNotFound, RegionNotFound):
                 yield from coordinator.detach(info.name, attachment_id)
             forget(attachment_id)
-        if not info.temporary:
-            continue
-        # Its creator may have died just after publishing it. Then it was replaced, and stays for its readers.
-        has_readers = info.array is not None and info.sealed and len(dead) < len(info.attachments)
-        if region_key(info.name) in abandoned and not has_readers:
-            with contextlib.suppress(RegionNotFound):
-                yield from coordinator.delete_region(info.name, force=True)
+        is_ended = bool(dead) and len(dead) == len(info.attachments)
+        if region_key(info.name) in abandoned:
+            is_ended = yield from _delete_of_dead_creator(coordinator, info)
             forget(region_key(info.name))
-        elif not dead or len(dead) < len(info.attachments):
-            continue
-        ended[info.name] = info.region_id
+        if is_ended and info.temporary:
+            ended[info.name] = info.region_id
     return ended
+
+
+def _delete_of_dead_creator(coordinator: CoordinatorApi, info: RegionInfo) -> Flow[bool]:
+    """Delete a region if it is temporary. Returns False if it stays for its readers, who then end it."""
+    try:
+        if info.array is not None:
+            # The creator's request to publish it may arrive after the listing, so only the coordinator can decide.
+            yield from coordinator.delete_staged(info.name)
+        elif info.temporary:
+            yield from coordinator.delete_region(info.name, force=True)
+    except RegionInUse:
+        return False
+    except RegionNotFound:
+        pass
+    return True

@@ -165,7 +165,8 @@ class RegionHandlers:
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
         region = self._find(name)
-        await self._writer.submit(DeleteRegion(name=name, force=call.query.force), call.cause)
+        command = DeleteRegion(name=name, force=call.query.force, if_temporary=call.query.if_temporary)
+        await self._writer.submit(command, call.cause)
         if region is None or not call.query.wait_ms:
             return RegionDeleting(name=name)
         is_gone = await self._changes.until(

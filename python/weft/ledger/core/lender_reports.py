@@ -25,8 +25,8 @@ from weft.model.ids import Generation, Incarnation, NodeId, RegionId
 from weft.model.region import Extent, Region, RegionState, Replica, reserve_ms_max
 
 UNATTACHED_MS_MAX: Final = 3_600_000
-"""How long a temporary region may exist without an attachment. A program attaches it at once, unless it ended
-before."""
+"""How long a temporary region may exist without an attachment. A program attaches it within a second, unless it
+ended before."""
 _NAMED_MAX: Final = 4
 """Lenders that an error names. Tables and pages have one line for it, and a region may have 64 lenders."""
 

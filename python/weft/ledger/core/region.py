@@ -294,7 +294,7 @@ def decide_unseal_region(view: View, command: UnsealRegion, context: DecisionCon
 def decide_delete_region(view: View, command: DeleteRegion, context: DecisionContext) -> tuple[Event, ...]:
     """Begin to delete a region. One with open attachments needs `force`. Deleting it again changes nothing."""
     region = existing_region(view, command.name)
-    if region.state is RegionState.DELETING:
+    if region.state is RegionState.DELETING or (command.if_temporary and not region.temporary):
         return ()
     if (mapping := mapping_attachments(view, region)) and not command.force:
         raise RegionInUse(
