@@ -26,6 +26,8 @@ from weft.model.stripes import STRIPE_BYTES
 
 REGION_REPLICAS_MAX: Final = 8
 """Replicas of a region. Every write goes to each of them, so more would cost more than they protect."""
+DEFAULT_REPLICAS: Final = 2
+"""Named data survives the loss of any one machine."""
 Replicas = int | Literal["default"]
 """The replicas of a new region. The default is two, on different machines, or one while the pool has one machine."""
 GUEST_PREFIX: Final = "guest/"

@@ -7,10 +7,11 @@ from weft.api.server import Call
 from weft.coordinator.writer.writer import Writer
 from weft.ledger.core.cluster import existing_cluster
 from weft.ledger.core.quota import quota_of
-from weft.ledger.core.replica_count import DEFAULT_REPLICAS, default_replicas
+from weft.ledger.core.replica_count import default_replicas
 from weft.ledger.core.state import State
 from weft.model.commands import RemoveQuota, SetQuota
 from weft.model.quota import EVERY_USER, MemoryUse, parse_quota_user
+from weft.model.region import DEFAULT_REPLICAS
 
 
 @dataclass

@@ -16,7 +16,7 @@ from weft.model.ids import Generation
 from weft.model.node import DEFAULT_ZONE
 from weft.model.region import Band, Extent, Layout, Replica
 from weft.model.sizes import format_sizes
-from weft.model.stripes import STRIPE_BYTES, in_pages, stripes_for
+from weft.model.stripes import STRIPE_BYTES, in_pages, stripe_shares, stripes_for
 
 _NAMED_MAX = 3
 _ONE_COPY = "keep one copy, which does not survive a machine's failure, with replicas=1 or WEFT_REPLICAS=1"
@@ -76,16 +76,11 @@ def as_small(layout: Layout, size_bytes: int) -> Layout:
 
 
 def _shares(chosen: Sequence[Capacity], replicas: int) -> list[Capacity]:
-    """The lenders with the space that each has for its own extents of a band.
-
-    A band needs a lender for each replica, so lenders without enough partners of their size count as smaller ones.
-    """
+    """The lenders with the space that each has for its own extents of a band."""
     if replicas == 1:
         return list(chosen)
-    if len(chosen) < replicas:
-        return []
-    highest = chosen[replicas - 1].stripes
-    return [space._replace(stripes=share) for space in chosen if (share := min(space.stripes, highest) // replicas) > 0]
+    shares = stripe_shares([space.stripes for space in chosen], replicas)
+    return [space._replace(stripes=share) for space, share in zip(chosen, shares, strict=True) if share > 0]
 
 
 def _by_turns(free_space: Sequence[Capacity]) -> list[Capacity]:

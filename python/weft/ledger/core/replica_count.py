@@ -1,14 +1,10 @@
 """How many replicas a region keeps: the default, which follows the pool, and a number that a program asks for."""
 
 from collections.abc import Iterable
-from typing import Final
 
 from weft.ledger.core.state import View
 from weft.model.node import Node
-from weft.model.region import Region
-
-DEFAULT_REPLICAS: Final = 2
-"""Named data survives the loss of any one machine."""
+from weft.model.region import DEFAULT_REPLICAS, Region
 
 
 def machine_of(view: View, node: Node) -> tuple[str, str]:
