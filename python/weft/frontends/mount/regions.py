@@ -13,10 +13,12 @@ import stat
 import threading
 import time
 import warnings
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import datetime
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -42,9 +44,9 @@ from weft.frontends.mount.open_files import OpenFiles, SharedFile
 from weft.model.actor import user_of
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import BadArgument, CapacityExceeded, QuotaExceeded, RegionInUse, RegionNotFound
-from weft.model.region import Replicas
-from weft.model.sizes import format_size
-from weft.model.stripes import STRIPE_BYTES, stripes_for
+from weft.model.region import DEFAULT_REPLICAS, Replicas
+from weft.model.sizes import format_size, format_sizes
+from weft.model.stripes import REGION_LENDERS_MAX, STRIPE_BYTES, stripe_shares, stripes_for
 
 _PART_BYTES: Final = 8 << 20
 _COPIED_LOCAL_BYTES: Final = 4 * _PART_BYTES
@@ -250,25 +252,27 @@ class RegionsFolder:
             before = self._cluster.region(name)
             replaced = before.info
             _check_lenders(replaced)
-            free_bytes = self._cluster.capacity().free_bytes // before.info.replicas + before.size_bytes
+            replicas, free_bytes = _space_in_place_of(self._cluster, replaced)
             if size_bytes > free_bytes:
+                wanted, free = format_sizes(size_bytes, free_bytes)
+                times = f" with {replicas} replicas on separate lenders" if replicas > 1 else ""
                 raise CapacityExceeded(
-                    f"region {name!r} stays as it is: {free_bytes} bytes would be free for the {size_bytes} of its new "
-                    "content",
+                    f"region {name!r} stays as it is: its new content needs {wanted}{times}, but only {free} would be "
+                    "free; delete other data, or lend more memory",
                     wanted_bytes=size_bytes,
                     free_bytes=free_bytes,
                 )
-            self._check_quota(before.info, size_bytes)
+            self._check_quota(replaced, size_bytes, replicas)
             before.delete()
         self._made.discard(name)
         return replaced
 
-    def _check_quota(self, before: RegionInfo, size_bytes: int) -> None:
+    def _check_quota(self, before: RegionInfo, size_bytes: int, replicas: int) -> None:
         """Raise `QuotaExceeded` if a region of this size does not fit in place of another."""
         user = own_user()
         left_bytes = self._cluster.ask(self._cluster.coordinator.quotas()).left_bytes(user)
         freed_bytes = before.reserved_bytes if user_of(before.created_by) == user else 0
-        added_bytes = (stripes_for(size_bytes) * STRIPE_BYTES - freed_bytes) * before.replicas
+        added_bytes = stripes_for(size_bytes) * STRIPE_BYTES * replicas - freed_bytes * before.replicas
         if left_bytes is not None and added_bytes > left_bytes:
             raise QuotaExceeded(
                 f"region {before.name!r} stays as it is: its new content exceeds the quota of {user} by "
@@ -325,12 +329,41 @@ class _OpenRegion:
 
 
 def _check_lenders(before: RegionInfo) -> None:
-    """Raise `CapacityExceeded` if the pool may lack lenders for a region's replicas. The default number adapts."""
+    """Raise `CapacityExceeded` if a region's lenders may not free it, or be too few. A default number adapts."""
+    if before.silent or before.condition in ("unreachable", "unknown"):
+        raise CapacityExceeded(
+            f"region {before.name!r} stays as it is: not all of its lenders answer, so they cannot free its memory; "
+            "wait until `weft status` shows them online, or delete it first"
+        )
     if not before.has_default_replicas and before.replicas > 1 and before.condition == "degraded":
         raise CapacityExceeded(
             f"region {before.name!r} stays as it is: it has fewer than its {before.replicas} replicas, and so might "
             "its new content; wait for its repair, or delete it first"
         )
+
+
+def _space_in_place_of(cluster: Cluster, before: RegionInfo) -> tuple[int, int]:
+    """The replicas that a region gets in place of this one, and the bytes that it can have."""
+    # The overview may omit nodes, but lists those in trouble first.
+    rows = {row.id: row for row in cluster.ask(cluster.coordinator.overview()).nodes or ()}
+    freed_bytes = Counter[str]()
+    for band in before.layout.bands:
+        for extent in band.extents:
+            freed_bytes.update({replica.node_id: extent.size_bytes for replica in extent.replicas})
+    machines: dict[tuple[str, str], list[int]] = {}
+    for member in cluster.ask(cluster.coordinator.cluster()).members:
+        row = rows.get(node_id := str(member.node_id))
+        is_silent = row is not None and row.status not in ("online", "unknown")
+        if member.status == "active" and member.incarnation is not None and member.lend_bytes and not is_silent:
+            # A machine that others cannot reach has no space, but counts for the default number of replicas.
+            free_bytes = 0 if member.trouble else min(member.free_bytes + freed_bytes[node_id], member.lend_bytes)
+            machine = member.hostname, member.ip_address if row is None else row.address
+            machines.setdefault(machine, []).append(free_bytes // STRIPE_BYTES)
+    replicas = max(1, min(len(machines), DEFAULT_REPLICAS)) if before.has_default_replicas else before.replicas
+    is_one_per_machine = before.has_default_replicas and replicas > 1
+    spaces = map(max, machines.values()) if is_one_per_machine else chain.from_iterable(machines.values())
+    chosen = sorted(spaces, reverse=True)[:REGION_LENDERS_MAX]
+    return replicas, sum(stripe_shares(chosen, replicas)) * STRIPE_BYTES
 
 
 @contextmanager
