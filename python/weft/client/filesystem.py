@@ -29,6 +29,7 @@ from typing import Any
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.compression import compr
 from fsspec.core import get_compression, has_magic
 from fsspec.utils import isfilelike
 
@@ -299,7 +300,11 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         **options: Any,
     ) -> Any:
         """Open a file. fsspec's own does not tell `_open` that it will put a compressor around the file."""
-        options["is_compressed"] = get_compression(self._strip_protocol(path), compression) is not None
+        codec = get_compression(self._strip_protocol(path), compression)
+        options["is_compressed"] = codec is not None
+        if codec == "zstd" and self._intrans and mode in ("wb", "xb", "ab"):
+            file = super().open(path, mode, block_size, cache_options, None, **options)
+            return compr[codec](_LentFile(file), mode=mode[0])
         return super().open(path, mode, block_size, cache_options, compression, **options)
 
     def _open(
@@ -369,6 +374,24 @@ def _target_of(source: str, target: str, *, is_folder: bool) -> str:
     return f"{target.rstrip('/')}/{source.rpartition('/')[2]}" if is_folder or target.endswith("/") else target
 
 
+class _Content(ScratchFile):
+    """The bytes of a new object. Every write ends here, also that of a buffer, so this knows whether one failed."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__()
+        self._object_name = name
+        self.failure = ""
+
+    def write(self, data: Any) -> int:
+        """Write a part of the data, and return how much."""
+        try:
+            return super().write(data)
+        except BaseException as error:
+            self.failure = f"{type(error).__name__}: {error}"
+            error.add_note(f"weft://{self._object_name} was not stored; open it again, and write all of it")
+            raise
+
+
 class _NewObject(io.BufferedRandom):
     """A file that is stored under its name when it is closed, unless the writing has failed.
 
@@ -381,7 +404,7 @@ class _NewObject(io.BufferedRandom):
 
     def __init__(self, cluster: Cluster, name: str, mode: str, *, is_stored_when_closed: bool = True) -> None:
         # The temporary file is removed when this is collected.
-        self._file = ScratchFile()
+        self._file = _Content(name)
         super().__init__(self._file)
         self._cluster = cluster
         self._name = name
@@ -423,6 +446,13 @@ class _NewObject(io.BufferedRandom):
                 return
             if error is not None and error is not before and _is_leaving_with_statement(error):
                 self._fail(error)
+            elif self._file.failure:
+                # Below a compressor, the program has had the error, and cannot get another.
+                if not getattr(self, "_finalizing", False):
+                    raise OSError(
+                        f"weft://{self._name} was not stored, because a write failed ({self._file.failure}); open it "
+                        "again, and write all of it"
+                    )
             elif not self._is_stored_when_closed:
                 self._waiting = os.dup(self.fileno())
             elif sys.is_finalizing():
@@ -436,7 +466,9 @@ class _NewObject(io.BufferedRandom):
                 raise
             report_loss(f"weft://{self._name} was not stored: {type(failure).__name__}: {failure}")
         finally:
-            super().close()
+            # Closing tries once more to write the buffer, whose failure is known by now.
+            with contextlib.suppress(OSError) if self._file.failure else contextlib.nullcontext():
+                super().close()
 
     def commit(self) -> None:
         """Store the object, at the end of its transaction; if it is still open, when it is closed."""
@@ -455,7 +487,7 @@ class _NewObject(io.BufferedRandom):
             self._waiting = None
 
     def _fail(self, error: BaseException) -> None:
-        if not (self._failed or self.closed):
+        if not (self._failed or self.closed or self._file.failure):
             _note_loss(error, self._name)
         self._failed = True
 
@@ -485,20 +517,42 @@ class _NewCompressedObject(_NewObject):
 
     def write(self, data: Any, /) -> int:
         """Write compressed bytes."""
-        error = sys.exception()
-        if error is not None and error is not self._handled_before and _is_leaving_with_statement(error):
-            if not self._is_incomplete:
-                _note_loss(error, self._name)
-            self._is_incomplete = True
-        else:
-            self._is_incomplete = False
+        self._is_incomplete = self._is_left_by_exception()
         return super().write(data)
+
+    def note_release(self) -> None:
+        """Note that the compressor has let go of this file."""
+        self._is_incomplete |= self._is_left_by_exception()
+
+    def _is_left_by_exception(self) -> bool:
+        error = sys.exception()
+        if error is None or error is self._handled_before or not _is_leaving_with_statement(error):
+            return False
+        if not (self._is_incomplete or self._file.failure):
+            _note_loss(error, self._name)
+        return True
 
     def close(self) -> None:
         """Store the object, unless the writing has failed."""
         if self._is_incomplete:
             self.discard()
         super().close()
+
+
+class _LentFile:
+    """A file of a transaction, as a compressor gets it that may close without a write, as that of Zstandard does.
+
+    Such a compressor only drops its file. The transaction keeps the file itself alive, but not this.
+    """
+
+    def __init__(self, file: _NewCompressedObject) -> None:
+        self._file = file
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._file, name)
+
+    def __del__(self) -> None:
+        self._file.note_release()
 
 
 def _note_loss(error: BaseException, name: str) -> None:
@@ -519,7 +573,9 @@ def _is_leaving_with_statement(error: BaseException) -> bool:
     A program's own context manager may close the file in order to keep it, and then swallow the exception.
     """
     reached = {frame for frame, _ in traceback.walk_tb(error.__traceback__)}
-    for frame, _ in traceback.walk_stack(sys._getframe(2)):  # noqa: SLF001 - it is documented.
+    for frame, _ in traceback.walk_stack(sys._getframe(1)):  # noqa: SLF001 - it is documented.
+        if frame.f_globals is globals():
+            continue
         if frame in reached and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "WITH_EXCEPT_START":
             return True
         if frame.f_globals.get("__name__", "").partition(".")[0] not in _WRAPPERS_OF_FILES:

@@ -5,6 +5,7 @@ import gc
 import hashlib
 import json
 import os
+import resource
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -305,6 +306,95 @@ def test_compressed_file_is_not_stored_after_a_caught_exception(compression: str
             gc.collect()
             assert system.cat_file(name) == b"earlier"
             assert f"weft://{name} was not stored" in "".join(notes)
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize("mode", ["wb", "ab", "w"])
+@pytest.mark.parametrize("has_frame", [False, True])
+def test_compressor_that_closes_without_writing_stores_nothing_after_an_exception(
+    has_frame: bool, mode: str, in_transaction: bool
+) -> None:
+    system = fsspec.filesystem("weft")
+    system.pipe_file("halves/silent", b"earlier")
+    with system.transaction if in_transaction else contextlib.nullcontext():
+        with pytest.raises(KeyError) as left, system.open("halves/silent", mode, compression="zstd") as half:  # noqa: PT012
+            if has_frame:
+                packed = getattr(half, "buffer", half)
+                packed.write(b"1")
+                packed.flush(packed.FLUSH_FRAME)
+                del packed
+            raise KeyError
+        notes = getattr(left.value, "__notes__", [])
+    del half, left
+    gc.collect()
+    assert system.cat_file("halves/silent") == b"earlier"
+    assert "weft://halves/silent was not stored" in "".join(notes)
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
+def test_transaction_stores_a_complete_zstd_file() -> None:
+    system = fsspec.filesystem("weft")
+    with system.transaction:
+        with system.open("whole/packed.zst", "w", compression="infer") as packed:
+            packed.write("1")
+        assert not system.exists("whole/packed.zst")
+    assert system.cat_file("whole/packed.zst", compression="zstd") == b"1"
+
+
+@contextlib.contextmanager
+def files_limited_to(size_bytes: int) -> Iterator[None]:
+    before = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, before[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_file_is_not_stored_if_the_last_write_of_its_compressor_fails(in_transaction: bool) -> None:
+    system = fsspec.filesystem("weft")
+    system.pipe_file("halves/full", b"earlier")
+    with system.transaction if in_transaction else contextlib.nullcontext():
+        packed = system.open("halves/full", "wb", compression="bz2")
+        packed.write(os.urandom(700_000))
+        with files_limited_to(100_000), pytest.raises(OSError, match="too large"):
+            packed.close()
+    del packed
+    gc.collect()
+    assert system.cat_file("halves/full") == b"earlier"
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
+def test_buffer_that_cannot_be_written_is_reported_without_a_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
+    system = fsspec.filesystem("weft")
+    losses: list[str] = []
+    ignored: list[object] = []
+    monkeypatch.setattr("weft.client.filesystem.report_loss", losses.append)
+    monkeypatch.setattr(sys, "unraisablehook", ignored.append)
+    packed = system.open("halves/buffered", "wb", compression="bz2")
+    with files_limited_to(1):
+        packed.close()
+    assert (len(losses), ignored, system.exists("halves/buffered")) == (1, [], False)
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_file_is_not_stored_after_a_failed_write_that_was_caught() -> None:
+    system = fsspec.filesystem("weft")
+    system.pipe_file("halves/caught", b"earlier")
+    file = system.open("halves/caught", "wb")
+    with files_limited_to(100_000), pytest.raises(OSError, match="too large") as failure:
+        file.write(bytes(700_000))
+    with pytest.raises(OSError, match="was not stored, because a write failed"):
+        file.close()
+    assert system.cat_file("halves/caught") == b"earlier"
+    assert "weft://halves/caught was not stored" in "".join(failure.value.__notes__)
 
 
 @pytest.mark.usefixtures("weft_addresses")
