@@ -1,6 +1,7 @@
 """A job that starts before it has asked its cluster."""
 
 import socket
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +17,7 @@ from weft.jobs.quick_plan import plan_quickly
 from weft.jobs.supervision import budget_keeper, cluster_link
 from weft.jobs.supervision.budget_keeper import BudgetKeeper
 from weft.jobs.supervision.cluster_link import ClusterLink
+from weft.jobs.supervision.temporary_regions import TemporaryRegions
 from weft.jobs.supervision.use import Use
 
 MIB = 1 << 20
@@ -65,6 +67,50 @@ def test_exit_reports_a_silent_coordinator_once_and_does_not_wait(
 
     [warning] = capsys.readouterr().err.splitlines()
     assert "the coordinator has not answered" in warning
+    assert "`weft status`" in warning
+    assert "uses the local disk" not in warning
+
+
+@pytest.mark.parametrize("is_surveyed_first", [False, True])
+@pytest.mark.parametrize(
+    ("failure", "remedy"),
+    [
+        (ImportError("no module named 'weft.client'"), "start the job again"),
+        (MemoryError(), "out of memory; "),
+        (RuntimeError("can't start new thread"), "pids.max"),
+        (RuntimeError("unforeseen"), "start the job again"),
+    ],
+)
+def test_job_whose_client_cannot_be_loaded_warns_once_and_uses_its_disk(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    failure: Exception,
+    remedy: str,
+    is_surveyed_first: bool,
+) -> None:
+    finder = Mock(**{"find_spec.side_effect": failure})
+    job, send = Mock(sizes=sizes.plan_sizes_for_unknown_pool("16MiB")), Mock()
+    link = ClusterLink("http://coordinator.invalid", job)
+    regions = TemporaryRegions(link, Mock(), send)
+    regions.request(MIB)
+    regions.request(MIB)
+    regions.stop()
+    steps = [regions.serve, lambda: link.watch(threading.Event())]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster_link, "_DELAY_S", 0)
+        patch.delitem(sys.modules, "weft.jobs.supervision.job_cluster", raising=False)
+        patch.setattr(sys, "meta_path", [finder])
+        for step in reversed(steps) if is_surveyed_first else steps:
+            step()
+    link.close()
+
+    assert [call.args[0] for call in send.call_args_list] == ["disk_region"] * 2
+    job.send.assert_called_once_with("pool", {"free_bytes": 0})
+    finder.find_spec.assert_called_once()
+    [warning] = capsys.readouterr().err.splitlines()
+    assert str(failure) in warning
+    assert remedy in warning
 
 
 def test_budget_leaves_the_reserve_free(monkeypatch: pytest.MonkeyPatch) -> None:

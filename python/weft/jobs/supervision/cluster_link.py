@@ -2,9 +2,12 @@
 
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from weft.jobs.messages import describe_outage, warn
+from weft.jobs.diagnostics.system_failures import describe_system_failure
+from weft.jobs.messages import warn
 from weft.jobs.sizes import CLIENT_BYTES
 from weft.jobs.supervision.supervised_job import SupervisedJob
 from weft.model.errors import CapacityExceeded, WeftError
@@ -34,6 +37,8 @@ class ClusterLink:
         """When the survey that is still unanswered began."""
         self._concluding = threading.Lock()
         self._is_closed = False
+        self._client_failure = ""
+        """The cause and the remedy, once the client has failed. A half-loaded client is not tried again."""
         if url is not None and not self._is_pool_unknown:
             self._connect()
 
@@ -54,6 +59,29 @@ class ClusterLink:
         """The maker of the job's regions on lenders. Raises WeftError."""
         return self._connect().regions
 
+    @contextmanager
+    def using_client(self) -> Iterator[None]:
+        """Turn a failure of the client itself into a warning and a refusal, so that a running job can use its disk.
+
+        The client is loaded while the job runs. By then its package may have been replaced, or a limit reached.
+        """
+        try:
+            yield
+        except WeftError, OSError:
+            raise
+        except Exception as failure:
+            if not self._job.sizes.is_pool_unknown:
+                raise
+            description = describe_system_failure(failure) or (
+                f"{type(failure).__name__}: {failure}; if Weft was upgraded meanwhile, start the job again, and "
+                "otherwise run `weft doctor`"
+            )
+            with self._concluding:
+                if not (self._client_failure or self._is_closed):
+                    warn(f"the job uses the local disk, because Weft's client has failed: {description}")
+                self._client_failure = f"Weft's client has failed: {description}"
+            raise CapacityExceeded(self._client_failure) from failure
+
     def discard_late_region(self) -> None:
         """Free a region that came after the pager had stopped waiting for it."""
         if self._cluster is not None:
@@ -71,7 +99,10 @@ class ClusterLink:
         with self._concluding:
             self._is_closed = True
             if self._asked_s is not None and (silent_s := time.monotonic() - self._asked_s) >= _UNANSWERED_S:
-                warn(describe_outage(f"the coordinator has not answered for {silent_s:.1f} s; check `weft status`"))
+                warn(
+                    f"the job has ended, and the coordinator has not answered it for {silent_s:.1f} s; check the "
+                    "cluster with `weft status`, or run jobs without it with `--remote 0`"
+                )
         if self._cluster is not None:
             self._cluster.disk_report.await_withdrawal()
             self._cluster.close()
@@ -85,9 +116,11 @@ class ClusterLink:
         try:
             cluster = self._connect()
             self._asked_s = time.monotonic()
-            self.remote_bytes, lack = cluster.survey()
+            with self.using_client():
+                self.remote_bytes, lack = cluster.survey()
         except WeftError as failure:
-            lack = f"the job cannot use its cluster, and uses the local disk instead: {failure}"
+            if not self._client_failure:
+                lack = f"the job cannot use its cluster, and uses the local disk instead: {failure}"
         finally:
             self._job.send("pool", {"free_bytes": self.remote_bytes})
             with self._concluding:
@@ -101,7 +134,9 @@ class ClusterLink:
             raise CapacityExceeded(
                 "the job has no lenders; raise --local, or start a cluster with `weft up` and leave out `--remote 0`"
             )
-        with self._connecting:
+        with self._connecting, self.using_client():
+            if self._client_failure:
+                raise CapacityExceeded(self._client_failure)
             if self._cluster is None:
                 from weft.jobs.supervision.job_cluster import JobCluster
 

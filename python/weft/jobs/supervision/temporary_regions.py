@@ -105,7 +105,9 @@ class TemporaryRegions:
         held_bytes = sum(region.size_bytes for region in self._regions.values())
         if self._disk.has_folder:
             try:
-                return self._add_remote(self._cluster.regions().make_promptly(size_bytes, held_bytes))
+                with self._cluster.using_client():
+                    region = self._cluster.regions().make_promptly(size_bytes, held_bytes)
+                return self._add_remote(region)
             except (WeftError, OSError) as refusal:
                 with suppress(CapacityExceeded):
                     return self._add_file(size_bytes, refusal)
