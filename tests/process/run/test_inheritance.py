@@ -35,7 +35,7 @@ def test_descriptors_stay_open_or_closed(wrapper: tuple[str, ...]) -> None:
     assert run("exec <&- 2>&- 7</dev/null", *wrapper, *show).stdout.split() == ["1", "7"]
 
 
-@pytest.mark.parametrize("limit", ["-n 8", "-v 45000", "-d 25000"])
+@pytest.mark.parametrize("limit", ["-n 8", "-n 32", "-n 36", "-n 79", "-v 45000", "-d 25000"])
 def test_hard_limit_is_named(limit: str) -> None:
     done = run(f"ulimit {limit}; exec", *RUN, "true")
     flag, value = limit.split()
@@ -46,7 +46,12 @@ def test_hard_limit_is_named(limit: str) -> None:
 
 @pytest.mark.parametrize(
     "script",
-    ["ulimit -Sn 8 -Sv 200000 -Sf 0; exec", "cd $(mktemp -d); rmdir $PWD; exec", "exec env -u HOME TMPDIR=/missing"],
+    [
+        "ulimit -n 80; exec",
+        "ulimit -Sn 8 -Sv 200000 -Sf 0; exec",
+        "cd $(mktemp -d); rmdir $PWD; exec",
+        "exec env -u HOME TMPDIR=/missing",
+    ],
 )
 def test_job_runs_in_unusual_conditions(script: str) -> None:
     done = run(script, *RUN, "true")

@@ -19,8 +19,8 @@ _FILE_LIMITS: Final = {"-n": (resource.RLIMIT_NOFILE, 1)}
 _MEMORY_LIMITS: Final = {"-v": (resource.RLIMIT_AS, 1024), "-d": (resource.RLIMIT_DATA, 1024)}
 _TASK_LIMITS: Final = {"-u": (resource.RLIMIT_NPROC, 1)}
 """Each has the flag of `ulimit`, the resource, and the unit in which `ulimit` shows it."""
-_FILES_MIN: Final = 20
-"""With fewer, the pager cannot start."""
+_FILES_MIN: Final = 80
+"""With fewer, a job may start, and then hang or lose pages when it connects to its lenders."""
 
 
 def find_system_obstacle() -> str | None:
@@ -80,7 +80,7 @@ def explaining_system_failures() -> Iterator[None]:
 
 
 def _advise_on_files() -> str:
-    return f"raise {_name_limits(_FILE_LIMITS)}. `weft run` needs 80 files, and five for each process"
+    return f"raise {_name_limits(_FILE_LIMITS)}. `weft run` needs {_FILES_MIN} files, and five for each process"
 
 
 def _name_limits(limits: dict[str, tuple[int, int]]) -> str:
