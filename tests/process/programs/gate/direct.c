@@ -4,6 +4,9 @@
 #include <netinet/in.h>
 #include <sys/stat.h>
 
+/* The functions that programs call which were built before glibc 2.33. */
+int __fxstat(int, int, struct stat *), __xstat(int, const char *, struct stat *), __lxstat(int, const char *, struct stat *);
+
 CASE(common_calls_on_files) {
     char folder[] = P_tmpdir "/direct-XXXXXX", text[8] = "", *volatile bad = (char *)16;
     struct stat status;
@@ -14,11 +17,15 @@ CASE(common_calls_on_files) {
         int file = open("file", O_RDWR | O_CREAT, 0640);
         CHECK(write(file, "text", 4) == 4 && lseek(file, 1, SEEK_SET) == 1 && read(file, text, 7) == 3);
         CHECK(fstat(file, &status) == 0 && stat("link", &status) == 0 && !isatty(file) && close(file) == 0);
+        CHECK(__fxstat(1, 2, &status) == 0 && __xstat(1, "link", &status) == 0 && __lxstat(1, "link", &status) == 0);
         getppid();
     }
     int file = openat(AT_FDCWD, "file", O_RDWR | O_CREAT, 0640), terminal = posix_openpt(O_RDWR);
     SHOW(stat("link", &status)), SHOW(status.st_mode), SHOW(lstat("link", &status)), SHOW(status.st_mode);
     SHOW(fstatat(AT_FDCWD, "link", &status, AT_SYMLINK_NOFOLLOW)), SHOW(status.st_size);
+    SHOW(__xstat(1, "link", &status)), SHOW(status.st_mode), SHOW(__lxstat(1, "link", &status)), SHOW(status.st_mode);
+    SHOW(__fxstat(1, file, &status)), SHOW(status.st_size), SHOW(outcome(__fxstat(1, -1, &status)));
+    SHOW(outcome(__fxstat(7, file, &status))), SHOW(outcome(__xstat(1, "missing", &status)));
     SHOW(lseek(file, 1L << 33, SEEK_SET)), SHOW(outcome(lseek(file, -1, SEEK_SET)));
     SHOW(isatty(terminal)), SHOW(isatty(file) ?: -errno), SHOW(isatty(-1) ?: -errno);
     SHOW(outcome(open("missing", O_RDONLY))), SHOW(outcome(open(bad, O_RDONLY))), SHOW(outcome(close(-1)));

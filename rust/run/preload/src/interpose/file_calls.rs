@@ -14,6 +14,8 @@ use crate::{next_function, set_errno};
 
 const HERE: u64 = libc::AT_FDCWD as u64;
 const NO_FOLLOW: u64 = libc::AT_SYMLINK_NOFOLLOW as u64;
+/// `_STAT_VER` in <bits/stat.h>.
+const STAT_VERSION: c_int = 1;
 /// The kernel's `struct termios` is smaller.
 const TERMINAL_WORDS: usize = 8;
 
@@ -71,6 +73,11 @@ replacements! {
     c"stat" | c"stat64", [path, status, ..] => call(SYS_newfstatat, [HERE, path, status, 0]);
     c"lstat" | c"lstat64", [path, status, ..] => call(SYS_newfstatat, [HERE, path, status, NO_FOLLOW]);
     c"fstatat" | c"fstatat64", all => call(SYS_newfstatat, all);
+    // Programs that were built before glibc 2.33 call these instead.
+    c"__fxstat" | c"__fxstat64", [version, file, status, _] => call_as_of(version, SYS_fstat, [file, status, 0, 0]);
+    c"__xstat" | c"__xstat64", [version, path, status, _] => call_as_of(version, SYS_newfstatat, [HERE, path, status, 0]);
+    c"__lxstat" | c"__lxstat64", [version, path, status, _] =>
+        call_as_of(version, SYS_newfstatat, [HERE, path, status, NO_FOLLOW]);
     c"isatty", [file, ..] => is_terminal(file);
 }
 
@@ -83,6 +90,12 @@ unsafe fn call(number: c_long, arguments: [u64; 4]) -> Option<i64> {
         return Some(-1);
     }
     Some(result)
+}
+
+/// The same, if this `version` of `struct stat` is the kernel's.
+unsafe fn call_as_of(version: u64, number: c_long, arguments: [u64; 4]) -> Option<i64> {
+    // SAFETY: the caller's promise.
+    if version as c_int == STAT_VERSION { unsafe { call(number, arguments) } } else { None }
 }
 
 unsafe fn is_terminal(file: u64) -> Option<i64> {
