@@ -92,8 +92,16 @@ def test_small_array_is_created_and_deleted_without_polling(
     for _ in range(TRIES):
         costs.append(cost(lambda: pool.cluster.array("x", (100, 100), "f4")))
         assert cost(lambda: pool.cluster.delete("x")) == {"requests": 2}
-    assert any(one <= Counter({"requests": 3, "round trips": 1}) for one in costs)
+    assert any(one <= Counter({"requests": 2, "round trips": 1}) for one in costs)
     assert pool.cluster.regions() == []
+
+
+def test_existing_array_is_opened_after_another_was_created(pool: Pool) -> None:
+    pool.cluster.array("x", 3, "i8")[:] = 7
+    assert pool.cluster.array("x", 3)[:].tolist() == [7, 7, 7]
+    pool.cluster.array("y", 3)
+    with pytest.raises(ValueError, match="shape"):
+        pool.cluster.array("x", 4)
 
 
 def test_small_operations_reuse_their_connections(pool: Pool) -> None:

@@ -64,12 +64,23 @@ def find_or_create_array(
     """The region of an array, and a brief link if this has created it. The default dtype of a new one is float64."""
     element, lengths = _normalized(shape, dtype)
     description, size_bytes = describe_array(element, lengths)
+
+    def create() -> tuple[RegionInfo, ArrayLink]:
+        made = create_region(session, name, size_bytes, description, replicas, temporary=temporary, brief=True)
+        session.creates_arrays = True
+        return made
+
+    # A program that has just created an array most likely creates the next one too, which then needs no lookup.
+    if session.creates_arrays:
+        session.creates_arrays = False
+        with suppress(RegionExists):
+            return create()
     for attempts_left in reversed(range(_PLANS_MAX)):
         try:
             info = session.ask(session.coordinator.region_after_deletion(name))
         except RegionNotFound:
             with suppress(RegionExists):
-                return create_region(session, name, size_bytes, description, replicas, temporary=temporary, brief=True)
+                return create()
         else:
             if info.array is None or info.state not in ("planned", "failed"):
                 break

@@ -64,6 +64,8 @@ class Session(Closeable):
         self._rng = rng or system_rng()
         self.coordinator = CoordinatorApi(token, timeout_s)
         self.attachments: weakref.WeakSet[Leased] = weakref.WeakSet()
+        self.creates_arrays = False
+        """Whether the last array that was opened with a shape was new."""
         self.on_close: list[Callable[[], None]] = []
         """Called before the endpoint is closed."""
         self._caller: tuple[Endpoint, Connector] | None = None
