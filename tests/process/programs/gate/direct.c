@@ -24,7 +24,7 @@ CASE(common_calls_on_files) {
     SHOW(stat("link", &status)), SHOW(status.st_mode), SHOW(lstat("link", &status)), SHOW(status.st_mode);
     SHOW(fstatat(AT_FDCWD, "link", &status, AT_SYMLINK_NOFOLLOW)), SHOW(status.st_size);
     SHOW(__xstat(1, "link", &status)), SHOW(status.st_mode), SHOW(__lxstat(1, "link", &status)), SHOW(status.st_mode);
-    SHOW(__fxstat(1, file, &status)), SHOW(status.st_size), SHOW(outcome(__fxstat(1, -1, &status)));
+    SHOW(__fxstat(1, file, &status)), SHOW(status.st_mode), SHOW(outcome(__fxstat(1, -1, &status)));
     SHOW(outcome(__fxstat(7, file, &status))), SHOW(outcome(__xstat(1, "missing", &status)));
     SHOW(lseek(file, 1L << 33, SEEK_SET)), SHOW(outcome(lseek(file, -1, SEEK_SET)));
     SHOW(isatty(terminal)), SHOW(isatty(file) ?: -errno), SHOW(isatty(-1) ?: -errno);
