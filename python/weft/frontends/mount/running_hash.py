@@ -13,6 +13,7 @@ _BATCH_BYTES: Final = MIB
 _BATCH_WRITES: Final = 4096
 """Each takes some memory besides its bytes."""
 _UNJOINED_MAX: Final = 16
+"""The writes of a batch that has more are joined before they are hashed."""
 _threads: Final = ThreadPoolExecutor(4, thread_name_prefix="weft hash")
 
 

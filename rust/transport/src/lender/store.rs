@@ -357,7 +357,7 @@ impl Store {
         Ok(())
     }
 
-    /// The same for a small extent. A measurement reads about twenty files, which takes longer than the reservation.
+    /// The same for a small extent. A measurement reads many files of procfs and cgroups, so several share one.
     fn await_small_memory(&self, len: u64) -> io::Result<()> {
         let mut credit = self.small_credit.lock_unpoisoned();
         if credit.is_none_or(|(left, at)| left < len || clock::since(at) > CREDIT_AGE_MAX) {

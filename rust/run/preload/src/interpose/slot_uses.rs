@@ -8,7 +8,7 @@ use std::ops::Range;
 use weft_sys::loaded_objects::Object;
 use weft_sys::memory::{PAGE_BYTES, Span};
 
-/// The search takes about half a millisecond for each MiB, and reads all of the code.
+/// The search reads all of the code, which delays the program.
 const CODE_BYTES_MAX: usize = 16 << 20;
 /// These go through an address relative to the next instruction.
 const CALL: [u8; 2] = [0xff, 0x15];
