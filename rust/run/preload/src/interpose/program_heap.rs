@@ -26,6 +26,9 @@ const ARENAS_MAX: usize = 8;
 const GROWN_BYTES_MAX: usize = 4 << 20;
 /// How long an arena keeps memory that the program has freed.
 const KEPT_MS: isize = 1000;
+/// A free range of this size is returned at once, as in the C library. With jemalloc's 8 MiB, a loop that makes a temporary array
+/// would get new pages from the pager in every step.
+const KEPT_BYTES_MAX: usize = 64 << 20;
 
 static ARENAS: [AtomicU32; ARENAS_MAX] = [const { AtomicU32::new(0) }; ARENAS_MAX];
 static NEXT: AtomicUsize = AtomicUsize::new(0);
@@ -166,7 +169,11 @@ fn make_arena() -> Option<u32> {
     if failed != 0 {
         return None;
     }
-    for (option, value) in [("retain_grow_limit", GROWN_BYTES_MAX), ("dirty_decay_ms", KEPT_MS.cast_unsigned())] {
+    for (option, value) in [
+        ("retain_grow_limit", GROWN_BYTES_MAX),
+        ("dirty_decay_ms", KEPT_MS.cast_unsigned()),
+        ("oversize_threshold", KEPT_BYTES_MAX),
+    ] {
         let name = std::ffi::CString::new(format!("arena.{arena}.{option}")).expect("no zeros");
         // If jemalloc does not know it, the arena only uses more memory.
         control(&name, &value);
