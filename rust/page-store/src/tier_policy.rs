@@ -18,6 +18,13 @@ const SMALL_PART: u64 = 16;
 /// It takes this part on a slow link, and for a while after thrashing, where each remote page costs a round trip.
 const LARGE_PART: u64 = 2;
 const THRASHING_MEMORY: Duration = Duration::from_secs(5);
+/// A program also counts as thrashing while it waits for single remote pages for this part of a period.
+const WAITING_PART: u32 = 8;
+const WAITING_PERIOD: Duration = Duration::from_millis(200);
+/// A wait counts for no more than this, because a few late replies are no pattern.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(1);
+/// After a gathered block that did not compress, so many faults gather nothing.
+const UNGATHERED_FAULTS: u32 = 256;
 /// Below this rate in bytes per second, compressing a page takes less time than sending what that saves.
 const SLOW_RATE: f64 = 150e6;
 /// The link's rate is that of the fastest of so many transfers. The others may have waited for a CPU.
@@ -40,12 +47,21 @@ pub struct TierPolicy {
     rates: VecDeque<f64>,
     /// When the program last faulted while it was thrashing, if that is recent.
     thrashed: Option<Instant>,
+    /// When the current period began, and how long the program has waited for single remote pages since.
+    waited: (Instant, Duration),
+    ungathered: u32,
 }
 
 impl TierPolicy {
     /// It assumes a fast link at first.
     pub fn new(options: &IoOptions) -> Self {
-        Self { options: *options, rates: VecDeque::new(), thrashed: None }
+        Self {
+            options: *options,
+            rates: VecDeque::new(),
+            thrashed: None,
+            waited: (clock::now(), Duration::ZERO),
+            ungathered: 0,
+        }
     }
 
     /// A transfer of many pages has ended.
@@ -66,6 +82,32 @@ impl TierPolicy {
     /// The program's pages refault one by one, so that each remote page costs a round trip.
     pub fn note_thrashing(&mut self, now: Instant) {
         self.thrashed = Some(now);
+    }
+
+    /// The only faulting thread has waited for a round trip that brought a few pages. Scans beside such faults hide them from other
+    /// measures. Round trips of several threads overlap, and cost less than a large tier would.
+    pub fn note_round_trip(&mut self, began: Instant, took: Duration) {
+        if began > self.waited.0 + WAITING_PERIOD {
+            self.waited = (began, Duration::ZERO);
+        }
+        self.waited.1 += took.min(ROUND_TRIP_MAX);
+        if self.waited.1 * WAITING_PART > WAITING_PERIOD {
+            self.note_thrashing(began);
+        }
+    }
+
+    /// Whether such a fault should *gather* its remote neighbours into the tier, which has `used` of `limit` pages. That takes
+    /// as long as three round trips, and saves one for each neighbour.
+    pub fn should_gather(&mut self, used: u64, limit: u64) -> bool {
+        self.ungathered = self.ungathered.saturating_sub(1);
+        self.options.compresses && self.is_thrashing() && self.ungathered == 0 && used < self.pages_max(limit) * 7 / 8
+    }
+
+    /// Of so many gathered pages, so many were admitted.
+    pub fn note_gathered(&mut self, count: usize, admitted: usize) {
+        if 2 * admitted < count {
+            self.ungathered = UNGATHERED_FAULTS;
+        }
     }
 
     /// Whether that was recent at the last [`expire`](Self::expire).
@@ -119,6 +161,31 @@ mod tests {
             [pages_after(31, 9), pages_after(1, 9), pages_after(1, 1), pages_after(31, 9)],
             [100, 800, 100, 100]
         );
+    }
+
+    #[test]
+    fn many_round_trips_count_as_thrashing_and_a_few_slow_ones_do_not() {
+        let is_thrashing_after = |count: u32, every_us, took_us| {
+            let (mut policy, [every, took]) = (policy(), [every_us, took_us].map(Duration::from_micros));
+            let start = clock::now();
+            (0..count).for_each(|step| policy.note_round_trip(start + step * every, took));
+            policy.is_thrashing()
+        };
+        assert!(is_thrashing_after(1000, 300, 100));
+        assert!(!is_thrashing_after(1000, 3000, 100));
+        assert!(!is_thrashing_after(10, 20_000, 20_000));
+    }
+
+    #[test]
+    fn gathering_needs_thrashing_space_and_content_that_compresses() {
+        let mut policy = policy();
+        assert!(!policy.should_gather(0, 1600));
+        policy.note_thrashing(clock::now());
+        assert!(policy.should_gather(0, 1600) && !policy.should_gather(750, 1600));
+        policy.note_gathered(60, 40);
+        assert!(policy.should_gather(0, 1600));
+        policy.note_gathered(60, 3);
+        assert_eq!((0..UNGATHERED_FAULTS).filter(|_| policy.should_gather(0, 1600)).count(), 1);
     }
 
     #[test]

@@ -15,6 +15,11 @@ impl Arrivals {
         self.turns.len()
     }
 
+    /// Whether a block is in the list.
+    pub fn has(&self, block: u32) -> bool {
+        self.turns.contains_key(&block)
+    }
+
     /// Adds a block at the end; returns whether it was new.
     pub fn insert(&mut self, block: u32) -> bool {
         let turn = self.by_turn.last_key_value().map_or(0, |(turn, _)| turn + 1);

@@ -12,12 +12,16 @@
 //! * What if a scan is longer than the budget? It begins anew some time, so its beginning is worth most. What it has just
 //!   passed is evicted. Its length includes the resident blocks that it crossed.
 //! * What if it has begun anew? It will probably go as far as last time, so the blocks up to there stay.
+//! * What if it then loops over only a part, which would fit? Nothing shows that the blocks which it seems to cross are unused. So in a
+//!   heap, a few victims are always the oldest. If those do not return, a new and shorter scan is recognized.
 //! * What if several scans run side by side, as over the columns of a table? When nothing is far ahead of the first, what
 //!   it has just passed is still far ahead of the one behind it, and is evicted.
 //! * What if a read-only scan evicts dirty blocks ahead of it? Once it has refetched half of the capacity, it will probably
 //!   reach them, so each costs a write and a read. The clean blocks that it has just passed are evicted instead.
 //! * What if the blocks are a heap? Filling a new array looks like a scan, but ends with that array, and what lies beyond it may be
 //!   the next to be used. So there, a scan counts only once it has refetched some blocks.
+
+use std::collections::BTreeMap;
 
 use super::EvictionPolicy;
 use super::arrival_order::Arrivals;
@@ -32,6 +36,8 @@ const FAR_PART: usize = 4;
 const BEHIND_PART: usize = 50;
 /// In a heap, a scan counts once it has refetched this part of them.
 const HEAP_SCAN_PART: usize = 50;
+/// In a heap, one victim in so many is the oldest block, whatever the scans do.
+const OLDEST_PERIOD: u32 = 512;
 
 /// Evicts what the scans reach last, and without one, what arrived first.
 #[derive(Debug)]
@@ -42,8 +48,11 @@ pub struct FarthestFirst {
     passing: BlockSet,
     /// Blocks of which pages arrived after the first.
     in_use: BlockSet,
+    /// Blocks that were requested and have not arrived, each with whether a scan may evict it.
+    requested: BTreeMap<u32, bool>,
     refaults: Refaults,
-    is_heap: bool,
+    /// Counts the victims, modulo [`OLDEST_PERIOD`].
+    named: u32,
 }
 
 impl FarthestFirst {
@@ -51,21 +60,30 @@ impl FarthestFirst {
     pub fn new(blocks: u64) -> Self {
         Self {
             arrivals: Arrivals::default(),
-            scans: Scans::new(blocks),
+            scans: Scans::new(blocks, false),
             passing: BlockSet::default(),
             in_use: BlockSet::default(),
+            requested: BTreeMap::new(),
             refaults: Refaults::new(),
-            is_heap: false,
+            named: 0,
         }
     }
 
     /// For an address space of `blocks` blocks, in which a block that arrives for the first time is new memory.
     pub fn for_heap(blocks: u64) -> Self {
-        Self { is_heap: true, ..Self::new(blocks) }
+        Self { scans: Scans::new(blocks, true), ..Self::new(blocks) }
+    }
+
+    /// Pages of a block will arrive. Replies overtake each other, so only the order of requests shows a scan.
+    pub fn requested(&mut self, block: u32) {
+        if !self.arrivals.has(block) && !self.requested.contains_key(&block) {
+            self.requested.insert(block, self.scans.arrived(block, &self.passing));
+        }
     }
 
     /// Forgets a block that was freed or unmapped.
     pub fn forget(&mut self, block: u32) {
+        self.requested.remove(&block);
         self.arrivals.remove(block);
         self.in_use.remove(block);
         self.passing.remove(block);
@@ -90,10 +108,11 @@ impl FarthestFirst {
         let capacity = self.arrivals.len();
         let at_end = |scan: Scan| {
             let block = self.passing.nearest(self.scans.end_of(scan), !scan.backwards)?;
-            let is_loop = scan.previous.refetched as usize > capacity / 2;
+            let previous = if self.scans.is_heap { scan.previous.covered } else { scan.previous.refetched };
+            let is_loop = previous as usize > capacity / 2;
             (!(is_loop && scan.reached_before(block))).then_some(block)
         };
-        let counts = |scan: &Scan| !self.is_heap || scan.repeated as usize * HEAP_SCAN_PART >= capacity;
+        let counts = |scan: &Scan| !self.scans.is_heap || scan.repeated as usize * HEAP_SCAN_PART >= capacity;
         let leaders = self.scans.active().filter(counts).filter(|scan| self.scans.is_followed(*scan));
         let mut long = self.scans.active().filter(|scan| scan.repeated as usize > capacity);
         self.farthest(self.scans.active().filter(counts).filter_map(at_end))
@@ -133,13 +152,16 @@ impl EvictionPolicy for FarthestFirst {
         self.refaults.arrived(block);
         if !self.arrivals.insert(block) {
             self.in_use.insert(block);
-        } else if self.scans.arrived(block, &self.passing) {
+        } else if self.requested.remove(&block).unwrap_or_else(|| self.scans.arrived(block, &self.passing)) {
             self.passing.insert(block);
         }
     }
 
     fn next(&mut self) -> Option<u32> {
-        let block = self.clean_behind_scan().or_else(|| self.reached_last()).or_else(|| self.oldest())?;
+        self.named = (self.named + 1) % OLDEST_PERIOD;
+        let for_scan =
+            (self.named != 0 || !self.scans.is_heap).then(|| self.clean_behind_scan().or_else(|| self.reached_last()));
+        let block = for_scan.flatten().or_else(|| self.oldest())?;
         self.arrivals.remove(block);
         self.in_use.remove(block);
         self.passing.remove(block);
@@ -153,6 +175,7 @@ impl EvictionPolicy for FarthestFirst {
     }
 
     fn stayed(&mut self, block: u32) {
+        self.requested.remove(&block);
         self.scans.stayed(block);
         self.passing.remove(block);
         self.arrivals.remove(block);
@@ -316,6 +339,34 @@ mod tests {
         let mut policy = FarthestFirst::for_heap(u64::from(BLOCKS));
         (2000..2500).chain(3000..3500).chain(0..100).for_each(|block| policy.arrived(block));
         assert!((2000..2100).all(|block| policy.next() == Some(block)));
+    }
+
+    /// A heap with other evicted blocks on both sides of an array, which begins at block 1,000.
+    fn in_heap(passes: impl IntoIterator<Item = std::ops::Range<u32>>) -> f64 {
+        let trace = filled(passes.into_iter().flat_map(|pass| pass.start + 1000..pass.end + 1000));
+        returns(&mut FarthestFirst::for_heap(u64::from(BLOCKS)), &trace, 1000) * f64::from(BLOCKS)
+    }
+
+    #[test]
+    fn loop_over_an_array_in_a_heap_finds_what_fits() {
+        let passes = |count| in_heap(std::iter::repeat_n(0..2000, count));
+        let fourth = passes(4) - passes(3);
+        assert!(fourth < 1100.0, "{fourth}");
+    }
+
+    #[test]
+    fn loop_that_shrinks_to_what_fits_stops_refetching() {
+        let passes = |count| in_heap(std::iter::repeat_n(0..1500, 3).chain(std::iter::repeat_n(1000..1500, count)));
+        assert!(passes(8) - passes(4) < 1.0, "{} and {}", passes(4), passes(8));
+    }
+
+    #[test]
+    fn requests_show_a_scan_whose_replies_overtake_each_other() {
+        let mut policy = FarthestFirst::new(u64::from(BLOCKS));
+        (1000..2000).for_each(|block| policy.arrived(block));
+        (0..200).for_each(|block| policy.requested(block));
+        (0..200).for_each(|step| policy.arrived(step * 7 % 200));
+        assert_eq!(policy.next(), Some(1999));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::groups::Groups;
 use crate::hot_set::HotSet;
 
 /// One block in so many is always a sample. It is prime, so that samples follow no stride of the program.
@@ -21,6 +22,7 @@ pub struct History {
     pub scatter: u64,
     pub new: Locality,
     pub evicted: Locality,
+    pub groups: Groups,
     pub hot_set: HotSet,
 }
 
@@ -35,10 +37,15 @@ pub struct Locality {
     percent: u64,
 }
 
+/// Whether a block gets only what its own faults justify.
+pub fn is_sample(block: u32) -> bool {
+    block.is_multiple_of(SAMPLE_BLOCKS)
+}
+
 impl Locality {
     /// Which part of a block is expected to be touched soon after a fault.
     pub fn percent(&self, block: u32) -> u64 {
-        if block.is_multiple_of(SAMPLE_BLOCKS) { 0 } else { self.percent }
+        if is_sample(block) { 0 } else { self.percent }
     }
 
     /// A single page has arrived in a block that had none.

@@ -11,6 +11,7 @@
 use std::num::NonZeroU64;
 
 use crate::density::{Density, Return, Sample};
+use crate::groups::is_one_group;
 use crate::pages::{CLUSTER_PAGES, Pages};
 
 /// A page returns early if less than this part of the limit was evicted after it.
@@ -126,7 +127,7 @@ impl HotSet {
             return returns;
         }
         let is_early = returns.kind(now) == Return::Early;
-        if is_early && pages.count() == 1 && self.is_tight() || self.is_hot(pages.block, before, now) {
+        if is_early && is_one_group(pages) && self.is_tight() || self.is_hot(pages.block, before, now) {
             returns.hot |= pages.bits;
         }
         self.measure(pages, evicted, &mut returns, now);
@@ -143,7 +144,7 @@ impl HotSet {
             Some((sample, since)) if u64::from(self.loads.wrapping_sub(since)) < now.limit / SAMPLE_PART => {
                 self.density.note_use(pages.block, sample, cluster.and(pages.bits).count());
             }
-            None if pages.count() == 1 && neighbours > 0 && self.withholds(pages, returns, now) => {
+            None if is_one_group(pages) && neighbours > 0 && self.withholds(pages, returns, now) => {
                 let sample = self.density.withhold(pages.block, returns.kind(now), neighbours);
                 returns.samples[cluster_of(pages)] = Some((sample, self.loads));
             }

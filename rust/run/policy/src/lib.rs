@@ -18,6 +18,7 @@
 mod address_space;
 mod budget;
 mod density;
+mod groups;
 mod history;
 mod hot_set;
 mod job;

@@ -9,12 +9,16 @@ use weft_paging::page_bits::bits_between;
 use weft_paging::residency::BLOCK_PAGES;
 
 use crate::address_space::{AddressSpace, Block};
+use crate::groups::{GROUP_PAGES, is_one_group};
+use crate::history::is_sample;
 use crate::hot_set::{Pressure, Returns};
 use crate::pages::{CLUSTER_PAGES, Pages};
 
 /// With this many resident pages in a cluster or a block, the rest of it is brought in.
 const CLUSTER_HITS: u64 = 1;
 const BLOCK_HITS: u64 = 32;
+/// The same for a cluster, while the process uses [groups](crate::groups).
+const GROUPED_CLUSTER_HITS: u64 = 2 * GROUP_PAGES;
 /// From this [locality](crate::history::Locality) on, one fault brings its cluster, or its block.
 const CLUSTER_PERCENT: u64 = 40;
 const BLOCK_PERCENT: u64 = 85;
@@ -82,7 +86,7 @@ impl AddressSpace {
             let all = if is_new { resident | !stored } else { resident | stored };
             Some((100 * resident.count_ones() / all.count_ones()).into())
         });
-        if block.resident == 0 && pages.count() == 1 {
+        if block.resident == 0 && is_one_group(pages) {
             locality.watch(pages.block, history.time);
         }
         let beside = [pages.page(0).saturating_sub(1), pages.page(BLOCK_PAGES as usize)].map(Pages::one);
@@ -138,8 +142,14 @@ impl AddressSpace {
         let (hot_set, behind) = (&self.history.hot_set, Pages::one(if below > above { page - 1 } else { page + 1 }));
         let continues = run >= RUN_PAGES_MIN && hot_set.is_fresh(behind, &self.block(behind.block).returns, now);
         let returns = &self.block(resident.block).returns;
+        let is_grouped = !is_new && self.history.groups.are_used();
+        let is_watched = is_sample(resident.block) && resident.within(&aligned(GROUP_PAGES)).bits == 0;
+        let (least, hits_min) = match is_grouped {
+            true => (if is_watched || window_max < CLUSTER_PAGES { 1 } else { GROUP_PAGES }, GROUPED_CLUSTER_HITS),
+            false => (1, CLUSTER_HITS),
+        };
         if !is_new && !continues && hot_set.withholds(Pages::one(page), returns, now) {
-            return aligned(1);
+            return aligned(least);
         }
         let is_trusted = is_new || !self.is_refaulting() || run >= THRASHING_RUN_PAGES;
         let is_scan = is_trusted && run >= RUN_PAGES_MIN && below.min(above) < RUN_PAGES_MIN;
@@ -150,8 +160,8 @@ impl AddressSpace {
             () if is_trusted && resident.count() >= BLOCK_HITS => BLOCK_PAGES,
             () if percent >= CLUSTER_PERCENT || is_scan => CLUSTER_PAGES,
             () if !is_new && hot_set.is_hot(resident.block, returns, now) => CLUSTER_PAGES,
-            () if is_trusted && resident.within(&aligned(CLUSTER_PAGES)).count() >= CLUSTER_HITS => CLUSTER_PAGES,
-            () => 1,
+            () if is_trusted && resident.within(&aligned(CLUSTER_PAGES)).count() >= hits_min => CLUSTER_PAGES,
+            () => least,
         };
         match () {
             () if !is_scan => aligned(unit),

@@ -32,6 +32,13 @@ impl Job {
         Some(self.space(id).plan(page, window, self.pressure()))
     }
 
+    /// Records that a fault is served with this plan.
+    pub fn served(&mut self, id: SpaceId, page: u64, plan: &Plan) {
+        if matches!(plan, Plan::Fetch(_)) {
+            self.space_mut(id).history.groups.note_fault(page, plan.count() == 1);
+        }
+    }
+
     fn pressure(&self) -> Pressure {
         Pressure { evictions: self.evictions, limit: self.budget.limit }
     }
@@ -45,6 +52,15 @@ impl Job {
         *self.space_mut(space).loading.entry(pages.block).or_default() |= pages.bits;
         self.loading += pages.count();
         load
+    }
+
+    /// Records that the pages of a load are for the program's use, in the order in which it will use them.
+    pub fn requested(&mut self, load: &Load) {
+        let pages = load.pages.and(!self.space(load.space).block(load.pages.block).probe);
+        if pages.bits != 0 {
+            self.space_mut(load.space).victims.policy.requested(pages.block);
+            self.touch_shadows(load.space, pages);
+        }
     }
 
     /// The pages of a load that may be installed: those that were not dropped, moved or replaced since it began.

@@ -109,6 +109,18 @@ fn scan_with_look_ups_keeps_its_readahead() {
 }
 
 #[test]
+fn passes_over_a_few_pools_between_passes_over_all() {
+    // As Python's garbage collector does. Pools have four pages, and a scan takes its arenas in descending order.
+    let pass = |is_dense: bool| {
+        let pages = (0..PAGES / 256).rev().flat_map(|arena| arena * 256..(arena + 1) * 256);
+        pages.filter(move |page| is_dense || random(page / 4, 0).is_multiple_of(7))
+    };
+    let trace: Vec<_> = [false, true, true, false, false, false, false].repeat(3).into_iter().flat_map(pass).collect();
+    let (faults, pages) = compare("pools", &trace);
+    assert!(faults <= 0.06 && pages <= 1.1, "{faults} faults and {pages} pages for each miss");
+}
+
+#[test]
 fn uniform_reads() {
     let (faults, pages) = compare("uniform", &(0..200_000).map(|step| random(step, 0) % PAGES).collect::<Vec<_>>());
     assert!(faults <= 1.05 && pages <= 1.25, "{faults} faults and {pages} pages for each miss");

@@ -50,7 +50,9 @@ impl Replay {
     }
 
     fn fault(&mut self, page: u64) {
-        let (counts, installs, wanted) = match self.job.plan(self.id, page, true).expect("it may overdraw") {
+        let plan = self.job.plan(self.id, page, true).expect("it may overdraw");
+        self.job.served(self.id, page, &plan);
+        let (counts, installs, wanted) = match plan {
             Plan::Zero(pages) => (&mut self.new, 1, Pages::of(pages).collect()),
             Plan::Fetch(wanted) => {
                 (&mut self.fetched, wanted.iter().map(|pages| pages.and(!(pages.bits << 1)).count()).sum(), wanted)

@@ -129,9 +129,11 @@ impl Pager {
         let (Fault { space: id, page, .. }, one) = (fault, Pages::one(fault.page));
         self.process(id).overdraft = self.processes[&id].overdraft.saturating_sub(1);
         self.waiting.served(fault.thread, &plan);
+        self.job.served(id, page, &plan);
         if self.job.space(id).is_thrashing() {
             self.storage.policy.note_thrashing(fault.since);
         }
+        let is_small = plan.is_small();
         match plan {
             Plan::Zero(pages) => self.fill(id, page, pages),
             Plan::Fetch(wanted) => {
@@ -144,6 +146,9 @@ impl Pager {
                     }
                 }
                 let is_remote = self.is_loading(id, one);
+                if is_remote && is_small && !fault.is_remote {
+                    self.gather(id, one.block);
+                }
                 match self.faults.waiting.iter_mut().find(|each| **each == fault) {
                     Some(fault) => fault.is_remote |= is_remote,
                     None => self.faults.counts.compressed_faults += 1,

@@ -52,10 +52,14 @@ impl Loads {
     }
 }
 
+fn is_remote(location: Location) -> bool {
+    matches!(location, Location::Remote { .. })
+}
+
 impl Pager {
     /// Installs those evicted pages whose content is local, and requests the others. Returns `false` if some must wait.
     pub(super) fn load(&mut self, id: SpaceId, pages: Pages, purpose: Purpose) -> bool {
-        let remote = self.stored_at(id, pages, |location| matches!(location, Location::Remote { .. }));
+        let remote = self.stored_at(id, pages, is_remote);
         let local = pages.and(!remote.bits);
         if !self.request(id, remote, purpose) || !self.processes[&id].accepts(pages.block) {
             return false;
@@ -71,6 +75,15 @@ impl Pager {
         })
     }
 
+    /// After a fault that fetches a few pages, moves the other remote ones of its block to the tier, if that pays.
+    pub(super) fn gather(&mut self, id: SpaceId, block: u32) {
+        if self.storage.policy.should_gather(self.storage.tier.used_pages(), self.job.budget.limit) {
+            let space = self.job.space(id);
+            let others = Pages { block, bits: space.block(block).evicted() & !space.loading(block) };
+            self.request(id, self.stored_at(id, others, is_remote), Purpose::Repack);
+        }
+    }
+
     fn location(&self, id: SpaceId, block: u32, index: usize) -> Location {
         self.job.slots.location(self.job.space(id).block(block).slot(index).expect("it is evicted"))
     }
@@ -83,8 +96,12 @@ impl Pager {
         if pages.bits != 0 {
             let Some(buffer) = self.loads.reads.allocate(pages.count(), purpose) else { return false };
             let limits = self.options.limits();
-            let deadline = clock::now() + if purpose == Purpose::Demand { limits.fault_max() } else { limits.deadline };
-            let request = Request { load: self.job.begin_load(id, pages), purpose, deadline };
+            let began = clock::now();
+            let deadline = began + if purpose == Purpose::Demand { limits.fault_max() } else { limits.deadline };
+            let request = Request { load: self.job.begin_load(id, pages), purpose, began, deadline };
+            if purpose != Purpose::Repack {
+                self.job.requested(&request.load);
+            }
             self.loads.reads.start(request, buffer, &mut self.storage, &self.job.slots);
         }
         true
@@ -125,6 +142,9 @@ impl Pager {
                 self.loads.arrived.push((read, since));
                 continue;
             }
+            if read.context.purpose == Purpose::Demand && self.waiting.has_streak() {
+                self.storage.policy.note_round_trip(read.context.began, clock::since(read.context.began));
+            }
             let is_waited_for = read.context.purpose == Purpose::Repack || !self.faults.is_empty();
             self.job.end_load(self.loads.reads.finish(read));
             if is_waited_for || self.processes.values().any(|process| process.task.is_some()) {
@@ -151,6 +171,7 @@ impl Pager {
             // SAFETY: the read has ended, so nothing writes to its buffer.
             let content = |index| (index, unsafe { content_of(read, index as u32, 1).bytes() });
             self.compressors[0].compress(pages.and(!read.failed).indices().map(content), self.storage.admission());
+            self.storage.policy.note_gathered(pages.count() as usize, self.compressors[0].admitted().count());
             for (index, bytes) in self.compressors[0].admitted() {
                 self.storage.repack(read.context.load.slot(index), bytes, &mut self.job.slots);
             }

@@ -79,11 +79,16 @@ impl Waiting {
         }
     }
 
+    /// Whether one thread takes small fault after small fault.
+    pub fn has_streak(&self) -> bool {
+        self.streak.1 >= STREAK_MIN
+    }
+
     /// Records that a thread's fault is served with this plan.
     pub fn served(&mut self, thread: u32, plan: &Plan) {
         let continues = plan.is_small() && self.streak.0 == thread;
         self.streak = (thread, if continues { self.streak.1.saturating_add(1) } else { 0 });
-        self.is_streak_alive = self.streak.1 >= STREAK_MIN;
+        self.is_streak_alive = self.has_streak();
         let has_polled = std::mem::take(&mut self.polled_for_fault);
         self.follower.served(if plan.is_small() && !has_polled { thread } else { 0 });
     }

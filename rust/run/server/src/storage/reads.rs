@@ -26,7 +26,7 @@ const CHECKED: Duration = Duration::from_secs(5);
 pub enum Purpose {
     Demand,
     Readahead,
-    /// To compress them, because lenders are full.
+    /// To compress them, because lenders are full or the program thrashes.
     Repack,
 }
 
@@ -34,6 +34,7 @@ pub enum Purpose {
 pub struct Request {
     pub load: Load,
     pub purpose: Purpose,
+    pub began: Instant,
     pub deadline: Instant,
 }
 
