@@ -79,7 +79,7 @@ pub enum Order {
     /// Register all mappings.
     StartPaging,
     /// Keep the program from changing its mappings, and from forking. Evict with at least so many threads, if they can be had.
-    Lock { evictors: usize },
+    Lock { evictors: usize, blocks: usize },
     /// Make a batch of pages exclusive, given as each block's address and bits. This may fault.
     Prepare(Vec<(u64, u64)>),
     /// Remove prepared pages, given as each block's bits and the evicted pages between them. This must not fault.

@@ -37,7 +37,7 @@ fn fuzz_orders() {
         Order::Welcome { method: Method::Copy { protects: true }, proof: [9; 32] },
         Order::Joined { space: 1, is_paging: true },
         Order::Refused { error: 12 },
-        Order::Lock { evictors: 2 },
+        Order::Lock { evictors: 2, blocks: 4 },
         Order::Prepare(vec![(1 << 40, u64::MAX); ROUND_BLOCKS]),
     ]);
 }

@@ -120,8 +120,8 @@ fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Resul
     loop {
         match link.connection.receive()?.0 {
             Order::StartPaging => STATE.process(&STATE.barrier.enter()).start_paging(),
-            Order::Lock { evictors } => {
-                remover.resize(evictors);
+            Order::Lock { evictors, blocks } => {
+                remover.resize(evictors, blocks);
                 purger.get_or_insert_with(|| Purger::start(purger_stack));
                 guard = STATE.barrier.try_close(LOCK_TIMEOUT);
                 if let Some(mut process) =

@@ -51,9 +51,9 @@ impl<'a> Remover<'a> {
         Self { link, pagemap: Pagemap::open().ok(), copiers, prepared, staged: 0, evictors, threads }
     }
 
-    /// Tries to have `count` threads in all, and closes the pipes of any others.
-    pub fn resize(&mut self, count: usize) {
-        self.copiers.truncate(count);
+    /// Tries to have `count` threads in all, and closes the pipes that batches of so many `blocks` do not need.
+    pub fn resize(&mut self, count: usize, blocks: usize) {
+        self.copiers.truncate(blocks);
         while self.threads.len() + 1 < count {
             let stack = Stack::kept_in(&job().evictor_stacks[self.threads.len()], job().thread_local_bytes);
             let start = |body| Thread::start(c"weft-evictor", stack?, body);

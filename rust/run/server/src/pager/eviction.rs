@@ -10,8 +10,11 @@ use crate::process::{OVERDRAFT, Step, Task};
 
 /// Beyond one for each thread, a batch has a block for so many resident pages. So all mailboxes take about 1/32 of the limit.
 const RESIDENT_PER_BLOCK: u64 = 2048;
-/// How many blocks a thread moves in a batch. It copies only one, because the kernel limits the size of all pipes of a user.
+/// How many blocks a thread moves in a batch.
 const MOVED_BLOCKS: usize = 4;
+/// Each copied block needs a pipe, and the kernel limits the size of all pipes of a user. So all processes of a job together get at
+/// most so many for each shard and one for each CPU, beyond the one that each of their threads has.
+pub const COPIED_BLOCKS: usize = 2;
 
 impl Pager {
     pub(super) fn start_evictions(&mut self) {
@@ -37,15 +40,17 @@ impl Pager {
     fn batch_shape(&self, id: SpaceId) -> (usize, usize) {
         let resident = self.job.space(id).counts().resident;
         // The processes divide the shards among them by size.
-        let share =
-            (self.settings.shards as u64 * resident).div_ceil(self.job.resident().max(resident).max(1)).max(1) as usize;
+        let total = self.job.resident().max(resident).max(1);
+        let share = (self.settings.shards as u64 * resident).div_ceil(total).max(1) as usize;
+        let shape =
+            |blocks: usize| (share, blocks.min((resident / RESIDENT_PER_BLOCK) as usize).clamp(share, ROUND_BLOCKS));
         match self.method {
             // Before Linux 5.15, the end of one thread's event hides that the program has another pending.
             Method::Copy { protects: false } => (1, 1),
-            Method::Copy { protects: true } => (share, share),
-            Method::Move => {
-                (share, ((resident / RESIDENT_PER_BLOCK) as usize).clamp(share, ROUND_BLOCKS.min(share * MOVED_BLOCKS)))
+            Method::Copy { protects: true } => {
+                shape(((self.copied_blocks as u64 * resident + total / 2) / total) as usize)
             }
+            Method::Move => shape(share * MOVED_BLOCKS),
         }
     }
 
@@ -57,7 +62,7 @@ impl Pager {
     /// Does nothing unless the eviction thread is idle.
     pub(super) fn start_round(&mut self, id: SpaceId) {
         let ((evictors, blocks), process) = (self.batch_shape(id), self.process(id));
-        if process.is_idle() && process.can_evict() && process.order(Order::Lock { evictors }) {
+        if process.is_idle() && process.can_evict() && process.order(Order::Lock { evictors, blocks }) {
             // Starting a thread takes a lock of the loader, whose holder may wait for a page.
             if evictors > process.evictors {
                 (process.evictors, process.overdraft) = (evictors, OVERDRAFT);

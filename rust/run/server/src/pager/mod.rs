@@ -56,6 +56,8 @@ struct Pager {
     method: Method,
     /// How many eviction threads may evict at once.
     evictors_max: usize,
+    /// How many blocks the batches of all processes may have together, where eviction copies.
+    copied_blocks: usize,
     job: Job,
     grant: headroom::Grant,
     /// What the pool had free, if the job has started without knowing that and Python has asked since.
@@ -130,6 +132,7 @@ impl Pager {
             stage: leaving::Stage::Serving,
             method: if moves { Method::Move } else { Method::Copy { protects: reclaim::protection_keeps_pins() } },
             evictors_max: cpu::allowed_count().clamp(2, 4),
+            copied_blocks: cpu::allowed_count().min(settings.shards * eviction::COPIED_BLOCKS),
             job: Job::new(settings.local_bytes / PAGE_BYTES),
             grant: headroom::Grant::new(settings.local_bytes / PAGE_BYTES),
             pool_bytes: None,
