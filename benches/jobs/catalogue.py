@@ -10,13 +10,15 @@ THREADS = "8"
 THREAD_SETTINGS = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), THREADS)
 ANALYTICS = ("lightgbm", "sklearn", "duckdb", "pandas", "polars")
 """The jobs whose geometric mean is reported."""
-UNTUNED_JOBS = {"sparse": "scipy", "images": "scipy", "records": "numpy", "signals": "scipy"}
-"""The pager was not tuned on these. Each has the package that it needs."""
+VARIED_JOBS = ("sparse", "images", "records", "signals")
+"""Other kinds of data, on which the pager was tuned too."""
+UNTUNED_JOBS = ("words", "heat", "points", "genotypes")
+"""These were written after the last change of the pager's policies."""
 HOT_SET_JOBS = ("sqlite3", "hash-join", "hot-runs", "hot-drift")
 """Under `weft run`, these may take at most twice the faults of kernel swap."""
 FITTING_JOBS = ("processes", "files")
 """These get far more memory than they need, so their ratio is the cost of `weft run` without paging."""
-JOBS = (*ANALYTICS, *UNTUNED_JOBS, "faiss", "minimap2", "fill-scan", *HOT_SET_JOBS, *FITTING_JOBS)
+JOBS = (*ANALYTICS, *VARIED_JOBS, *UNTUNED_JOBS, "faiss", "minimap2", "fill-scan", *HOT_SET_JOBS, *FITTING_JOBS)
 OTHER_JOBS = ("mclapply", "samtools", "ipykernel")
 """These run only if they are selected."""
 SMALL_JOBS = ("sort", "tables", "objects", "redis", "frames", "hashes", "noise", "walk")
@@ -58,7 +60,7 @@ def prepare(job: str, folder: Path, python: str, scale: float) -> list[str]:
         _step(folder, "env", f"OMP_NUM_THREADS={THREADS}", python, str(_SOURCES / "sequences.py"), str(scale))
         return ["minimap2", "-t", THREADS, "-x", "map-ont", "reference.fa", "reads.fa"]
     # This also brings the package's files into the page cache before the first timed run.
-    _step(folder, python, "-c", f"import {UNTUNED_JOBS.get(job, job)}")
+    _step(folder, python, "-c", "import scipy" if job in VARIED_JOBS + UNTUNED_JOBS else f"import {job}")
     return [python, str(_SOURCES / f"{job}_job.py"), str(scale)]
 
 
