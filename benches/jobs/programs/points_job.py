@@ -1,4 +1,4 @@
-"""A point cloud: each of twelve scans with 1.5 million points is cleaned with a k-d tree, and all are then thinned out."""
+"""A point cloud: twelve scans of 1.5 million points are measured with k-d trees, joined, and counted by cell."""
 
 import numpy as np
 from inputs import RANDOM, report, scaled
