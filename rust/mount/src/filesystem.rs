@@ -14,11 +14,9 @@ use fuser::{
 };
 use weft_sys::lock::MutexExt;
 
-use crate::shown::{BLOCK_BYTES, NAME_BYTES_MAX, Shown};
+use crate::shown::{BLOCK_BYTES, NAME_BYTES_MAX, REQUEST_BYTES_MAX, Shown};
 use crate::tree::{Changes, Created, Written};
 
-/// Most bytes of one request: the largest that the kernel makes of whole pages.
-const REQUEST_BYTES_MAX: u32 = 1 << 20;
 /// Most requests for which no program waits by itself, such as those of a loop device. Reads wait behind further writes.
 const REQUESTS_MAX: u16 = 512;
 

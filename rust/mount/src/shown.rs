@@ -16,6 +16,8 @@ use crate::inodes::Inodes;
 use crate::mirror::{self, Mirror};
 use crate::tree::{Changes, Entry, OpenFile, Tree};
 
+/// Most bytes of one request: the largest that the kernel makes of whole pages.
+pub const REQUEST_BYTES_MAX: u32 = 1 << 20;
 /// What `df` calls a block.
 pub const BLOCK_BYTES: u32 = 4096;
 /// The longest name of a file.
@@ -143,7 +145,8 @@ impl Shown {
             uid: entry.user.unwrap_or(self.owner.0),
             gid: entry.group.unwrap_or(self.owner.1),
             rdev: 0,
-            blksize: BLOCK_BYTES,
+            // `cp` and others write in steps of this size. For reading, such steps would fetch more than a program needs.
+            blksize: if size == 0 { REQUEST_BYTES_MAX } else { BLOCK_BYTES },
             flags: 0,
         }
     }

@@ -3,6 +3,7 @@
 //! Python says what the folder shows and keeps the content of objects. It is called by the threads that answer the
 //! kernel, never for the bytes of a region.
 
+use std::cell::Cell;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -113,9 +114,18 @@ fn changed(changes: Changes) -> ChangeFields {
     (permissions, user, group, accessed_at.map(nanoseconds), modified_at.map(nanoseconds))
 }
 
+thread_local! {
+    /// Whether this thread's Python state stays until the interpreter ends. A new one for each call would map and unmap memory.
+    static KEEPS_STATE: Cell<bool> = const { Cell::new(false) };
+}
+
 /// Calls Python. An `OSError` becomes its number; any other exception is printed, and the program gets EIO.
 fn call<T>(work: impl FnOnce(Python<'_>) -> PyResult<T>) -> io::Result<T> {
     Python::attach(|py| {
+        if !KEEPS_STATE.replace(true) {
+            // SAFETY: this thread is attached, so the call only counts a further user of its state.
+            unsafe { pyo3::ffi::PyGILState_Ensure() };
+        }
         work(py).map_err(|raised| {
             let number = if raised.is_instance_of::<PyOSError>(py) {
                 raised.value(py).getattr("errno").and_then(|errno| errno.extract()).ok()
