@@ -16,7 +16,6 @@ from unittest.mock import patch
 from tests.fuzz.running import Parser
 from weft.agent.memory_watch import MachineMeter
 from weft.cli.demo import sorter
-from weft.client.connection import local_nodes
 from weft.client.datasets import arrow_exit
 from weft.dataplane import network_interfaces
 from weft.jobs import activity
@@ -47,7 +46,6 @@ def parsers() -> list[Parser]:
         Parser("mapped file", read_mappings, _PATHS),
         Parser("swap file", read_swaps, _PATHS),
         Parser("cgroup", read_cgroup, _PATHS),
-        Parser("socket name", _read_sockets, [b"@weft-node-1-ab", *_PATHS]),
         Parser("interface name", read_interfaces, [b"eth0", b"a\xc2\xa0b"]),
         Parser("arguments and variables", _read_words, _WORDS),
         Parser("kernel arguments", read_kernel_arguments, [b'root=/dev/a cgroup.memory=nosocket,nokmem a="b c"']),
@@ -133,12 +131,6 @@ def read_cgroup(path: bytes) -> None:
         assert own_scope.in_own_scope(Path.cwd()) == ()
     with suppress(NotSupported):
         parent_group(Path.cwd())
-
-
-def _read_sockets(name: bytes) -> None:
-    own, line = local_nodes._name("a", 1), b"0000000000000000: 00000002 00000000 00000000 0002 01 7 %s\n"
-    with _showing({"/proc/net/unix": line % name[:108] + line % f"@{own}".encode()}):
-        assert own in local_nodes._marked()
 
 
 def read_interfaces(name: bytes) -> None:

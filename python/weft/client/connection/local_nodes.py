@@ -8,8 +8,7 @@ here, but the program that answers has to prove that it knows the cluster's secr
 
 import hashlib
 import socket
-from collections.abc import Iterable, Mapping
-from pathlib import Path
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec import structs
@@ -17,15 +16,14 @@ from msgspec import structs
 from weft.config import is_own_address
 from weft.dataplane.transport_selection import RegisteredEndpoint
 
-_PREFIX: Final = "weft-node-"
-_SOCKETS: Final = Path("/proc/net/unix")
+_PREFIX: Final = "\0weft-node-"
 
 
 def mark_local_node(node_id: str, port: int) -> socket.socket:
     """Tell programs of this machine that a node listens on loopback, until the socket is closed. Raises OSError."""
     marker = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
-        marker.bind(f"\0{_name(node_id, port)}")
+        marker.bind(_name(node_id, port))
     except OSError:
         marker.close()
         raise
@@ -34,21 +32,12 @@ def mark_local_node(node_id: str, port: int) -> socket.socket:
 
 def prefer_loopback(records: Mapping[str, RegisteredEndpoint]) -> dict[str, RegisteredEndpoint]:
     """The records, with loopback for nodes of this machine that announce an address that it does not have."""
-    marked = _marked()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+        marked = {node_id for node_id, one in records.items() if not probe.connect_ex(_name(node_id, one.port))}
     return {
-        node_id: structs.replace(one, host="127.0.0.1")
-        if marked and _name(node_id, one.port) in marked and not is_own_address(one.host)
-        else one
+        node_id: structs.replace(one, host="127.0.0.1") if node_id in marked and not is_own_address(one.host) else one
         for node_id, one in records.items()
     }
-
-
-def _marked() -> frozenset[str]:
-    try:
-        lines: Iterable[str] = _SOCKETS.read_text(errors="replace").splitlines()
-    except OSError:
-        return frozenset()
-    return frozenset(line.rpartition("@")[2] for line in lines if f"@{_PREFIX}" in line)
 
 
 def _name(node_id: str, port: int) -> str:
