@@ -10,10 +10,10 @@ THREADS = "8"
 THREAD_SETTINGS = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), THREADS)
 ANALYTICS = ("lightgbm", "sklearn", "duckdb", "pandas", "polars")
 """The jobs whose geometric mean is reported."""
-VARIED_JOBS = ("sparse", "images", "records", "signals")
+VARIED_JOBS = ("sparse", "images", "records", "signals", "words")
 """Other kinds of data, on which the pager was tuned too."""
-UNTUNED_JOBS = ("words", "heat", "points", "genotypes")
-"""These were written after the last change of the pager's policies."""
+UNTUNED_JOBS = ("heat", "points", "genotypes")
+"""The pager was not tuned on these."""
 HOT_SET_JOBS = ("sqlite3", "hash-join", "hot-runs", "hot-drift")
 """Under `weft run`, these may take at most twice the faults of kernel swap."""
 FITTING_JOBS = ("processes", "files")

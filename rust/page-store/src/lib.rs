@@ -16,6 +16,7 @@ mod regions;
 mod size_classes;
 mod tier;
 mod tier_policy;
+mod tier_share;
 mod write;
 
 pub use encoding::{Admission, BlockCompressor, checksum, expand};

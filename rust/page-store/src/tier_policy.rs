@@ -10,12 +10,13 @@ use weft_sys::clock;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
 use crate::encoding::Admission;
+use crate::tier_share::TierShare;
 
 /// On a fast link, sending a page is cheaper than compressing it, unless it shrinks to this size.
 const SMALL_BYTES: usize = PAGE / 4;
 /// The tier takes this part of the budget on a fast link. More would cause more faults than it saves.
 const SMALL_PART: u64 = 16;
-/// It takes this part on a slow link, and for a while after thrashing, where each remote page costs a round trip.
+/// It takes this part on a slow link. For a while after thrashing, where each remote page costs a round trip, it has a [`TierShare`].
 const LARGE_PART: u64 = 2;
 const THRASHING_MEMORY: Duration = Duration::from_secs(5);
 /// A program also counts as thrashing while it waits for single remote pages for this part of a period.
@@ -50,6 +51,7 @@ pub struct TierPolicy {
     /// When the current period began, and how long the program has waited for single remote pages since.
     waited: (Instant, Duration),
     ungathered: u32,
+    share: TierShare,
 }
 
 impl TierPolicy {
@@ -61,6 +63,7 @@ impl TierPolicy {
             thrashed: None,
             waited: (clock::now(), Duration::ZERO),
             ungathered: 0,
+            share: TierShare::default(),
         }
     }
 
@@ -91,12 +94,20 @@ impl TierPolicy {
             self.waited = (began, Duration::ZERO);
         }
         self.waited.1 += took.min(ROUND_TRIP_MAX);
+        self.share.note_round_trip(took.min(ROUND_TRIP_MAX));
         if self.waited.1 * WAITING_PART > WAITING_PERIOD {
             self.note_thrashing(began);
         }
     }
 
-    /// Whether such a fault should *gather* its remote neighbours into the tier, which has `used` of `limit` pages. That takes
+    /// A fault has hit the tier, which has `used` pages. So many pages were evicted `since` that one.
+    pub fn note_hit(&mut self, since: u64, used: u64) {
+        if self.is_thrashing() {
+            self.share.note_hit(since < used);
+        }
+    }
+
+    /// Whether a remote fault should *gather* its remote neighbours into the tier, which has `used` of `limit` pages. That takes
     /// as long as three round trips, and saves one for each neighbour.
     pub fn should_gather(&mut self, used: u64, limit: u64) -> bool {
         self.ungathered = self.ungathered.saturating_sub(1);
@@ -138,7 +149,11 @@ impl TierPolicy {
 
     /// How many of `limit` pages the tier may take while lenders have capacity for its oldest.
     pub fn pages_max(&self, limit: u64) -> u64 {
-        limit / if self.avoids_link() || self.is_thrashing() { LARGE_PART } else { SMALL_PART }
+        match () {
+            () if self.avoids_link() => limit / LARGE_PART,
+            () if self.is_thrashing() => self.share.of(limit),
+            () => limit / SMALL_PART,
+        }
     }
 }
 

@@ -137,6 +137,10 @@ impl Pager {
         match plan {
             Plan::Zero(pages) => self.fill(id, page, pages),
             Plan::Fetch(wanted) => {
+                let slot = self.job.space(id).block(one.block).slot(one.bits.trailing_zeros() as usize);
+                if let Some(slot) = slot.filter(|_| is_small) {
+                    self.storage.note_fault(slot, &self.job.slots);
+                }
                 for pages in wanted {
                     let purpose = if pages.has(page) { Purpose::Demand } else { Purpose::Readahead };
                     if purpose == Purpose::Readahead && self.job.capacity() < pages.count()

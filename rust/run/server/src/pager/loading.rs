@@ -173,7 +173,7 @@ impl Pager {
             self.compressors[0].compress(pages.and(!read.failed).indices().map(content), self.storage.admission());
             self.storage.policy.note_gathered(pages.count() as usize, self.compressors[0].admitted().count());
             for (index, bytes) in self.compressors[0].admitted() {
-                self.storage.repack(read.context.load.slot(index), bytes, &mut self.job.slots);
+                self.storage.repack(read.context.load.slot(index), bytes, false, &mut self.job.slots);
             }
             return true;
         }

@@ -79,7 +79,7 @@ impl Pager {
             let is_dirty = block.dirty().bits != 0;
             for (index, bytes) in block.compressor.admitted() {
                 match block.slots[index] {
-                    Some(copy) => storage.repack(copy, bytes, &mut job.slots),
+                    Some(copy) => storage.repack(copy, bytes, true, &mut job.slots),
                     None => block.slots[index] = Some(storage.keep(bytes, block.checksums[index], &mut job.slots)),
                 }
             }

@@ -24,11 +24,17 @@ use crate::supervisor::Excess;
 use leases::Lease;
 use writeback::Writeback;
 
+/// One slot in so many has a time of arrival in the tier.
+const STAMPED_SLOTS: usize = 16;
+
 pub struct Storage {
     pub tier: Tier,
     pub policy: TierPolicy,
     /// Whether a page that is fetched now keeps its slot, which spares a write if it stays unchanged.
     pub keeps_copies: bool,
+    /// The job's count of evicted pages, and for some slots, that count when they entered the tier.
+    evictions: u64,
+    stamps: Vec<u64>,
     regions: Regions,
     /// The regions on lenders, by their numbers.
     leases: BTreeMap<usize, Lease>,
@@ -53,6 +59,8 @@ impl Storage {
             tier: Tier::default(),
             policy: TierPolicy::new(options),
             keeps_copies: false,
+            evictions: 0,
+            stamps: Vec::new(),
             regions: Regions::default(),
             leases: BTreeMap::new(),
             files: BTreeMap::new(),
@@ -112,11 +120,29 @@ impl Storage {
     pub fn keep(&mut self, bytes: &[u8], checksum: u64, slots: &mut Slots) -> SlotId {
         match self.admission() {
             Admission::Sampled { bytes_max, .. } if bytes.len() > bytes_max => self.write(bytes, checksum, slots),
-            _ => slots.insert(checksum, |id| self.push_to_tier(id, bytes)),
+            _ => slots.insert(checksum, |id| self.push_to_tier(id, bytes, true)),
         }
     }
 
-    fn push_to_tier(&mut self, id: SlotId, bytes: &[u8]) -> Location {
+    fn stamp_of(&mut self, id: SlotId) -> Option<&mut u64> {
+        let number = Some(id.0.get() as usize).filter(|number| number.is_multiple_of(STAMPED_SLOTS))? / STAMPED_SLOTS;
+        self.stamps.resize(self.stamps.len().max(number + 1), 0);
+        Some(&mut self.stamps[number])
+    }
+
+    /// Records a fault that brings a few pages, and needs this slot.
+    pub fn note_fault(&mut self, id: SlotId, slots: &Slots) {
+        if let Location::Tier { .. } = slots.location(id)
+            && let Some(&mut stamp) = self.stamp_of(id)
+        {
+            self.policy.note_hit(self.evictions - stamp, self.tier.used_pages());
+        }
+    }
+
+    /// Unless its page `is_just_evicted`, that counts as long ago.
+    fn push_to_tier(&mut self, id: SlotId, bytes: &[u8], is_just_evicted: bool) -> Location {
+        let evictions = if is_just_evicted { self.evictions } else { 0 };
+        self.stamp_of(id).into_iter().for_each(|stamp| *stamp = evictions);
         let pushed = self.tier.push(id.0.get().into(), bytes);
         let Entry { index, len } = pushed.expect("the compressed tier is out of address space");
         Location::Tier { index, len }
@@ -136,9 +162,9 @@ impl Storage {
     }
 
     /// Moves a remote slot to the tier, given its compressed content. It returns to lenders packed with others.
-    pub fn repack(&mut self, id: SlotId, bytes: &[u8], slots: &mut Slots) {
+    pub fn repack(&mut self, id: SlotId, bytes: &[u8], is_just_evicted: bool, slots: &mut Slots) {
         if let Location::Remote { sector, .. } = slots.location(id) {
-            slots.relocate(id, self.push_to_tier(id, bytes));
+            slots.relocate(id, self.push_to_tier(id, bytes, is_just_evicted));
             self.regions.sectors.release(sector);
         }
     }
@@ -156,6 +182,7 @@ impl Storage {
 
     /// Frees what has no references, moves content on towards the lenders, and charges the rest to the budget.
     pub fn advance(&mut self, job: &mut Job) {
+        self.evictions = job.evictions();
         job.slots.sweep();
         while let Some(location) = job.slots.reclaim() {
             match location {
