@@ -374,6 +374,15 @@ def test_attributes_are_the_same_by_path_and_by_descriptor(folder: Path, tmp_pat
     shutil.rmtree(folder / "objects/tree")
 
 
+def test_only_an_empty_file_asks_for_large_steps(folder: Path) -> None:
+    file = folder / "objects/steps"
+    with file.open("wb") as opened:
+        assert os.fstat(opened.fileno()).st_blksize == MIB
+        opened.write(b"content")
+    assert file.stat().st_blksize == 4096
+    file.unlink()
+
+
 def test_file_that_is_just_closed_can_be_changed_and_renamed(folder: Path) -> None:
     for _ in range(20):
         (folder / "objects/made").touch()

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import sys
 
 import pytest
 
@@ -37,17 +38,30 @@ def test_full_cgroup_makes_room_for_what_is_not_paged(pool, in_cgroup, tmp_path,
     assert not any("OOM-killed" in line for line in said)
 
 
-def count_pages(pool, local, *command):
-    """How many pages the job has fetched, and how many it has evicted."""
+def count_pages(pool, local, *command, kinds=("evicted ones", "pages were evicted")):
+    """How many pages the job has fetched, and how many it has evicted; or other counts of its summary."""
     pool.lend("large", 512)
     said = "\n".join(finish(start(pool, f"-v --local {local}", *command)))
-    counts = (re.search(rf"([\d,]+) {words}", said)[1] for words in ("evicted ones", "pages were evicted"))
+    counts = (re.search(rf"([\d,]+) {words}", said)[1] for words in kinds)
     return [int(count.replace(",", "")) for count in counts]
 
 
 def test_growing_block_is_not_fetched(pool, tmp_path):
     fetched, evicted = count_pages(pool, "32MiB", build("reallocations", tmp_path), "grow")
     assert fetched < 8 * 256 < 64 * 256 < evicted < 128 * 256
+
+
+def test_loop_over_an_array_keeps_what_fits(pool):
+    program = "import os\ndata = os.urandom(192 << 20)\nfor _ in range(8): data.count(0)"
+    fetched, _ = count_pages(pool, "96MiB", sys.executable, "-c", program)
+    # In order of arrival, each pass would fetch all of it.
+    assert 8 * 96 * 256 < fetched < 8 * 160 * 256
+
+
+def test_temporary_arrays_reuse_their_pages(pool):
+    program = "kept = bytes(256 << 20)\nfor _ in range(100): len(b'x' * (12 << 20))"
+    (new,) = count_pages(pool, "96MiB", sys.executable, "-c", program, kinds=["new pages"])
+    assert 12 * 256 <= new < 25 * 12 * 256
 
 
 def test_oldest_mappings_are_evicted_first_when_paging_starts(pool, tmp_path):
