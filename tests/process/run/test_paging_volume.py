@@ -59,9 +59,9 @@ def test_loop_over_an_array_keeps_what_fits(pool):
 
 
 def test_temporary_arrays_reuse_their_pages(pool):
-    program = "kept = bytes(256 << 20)\nfor _ in range(100): len(b'x' * (12 << 20))"
+    program = "kept = b'k' * (128 << 20)\nfor _ in range(100): len(b'x' * (12 << 20))"
     (new,) = count_pages(pool, "96MiB", sys.executable, "-c", program, kinds=["new pages"])
-    assert 12 * 256 <= new < 25 * 12 * 256
+    assert 128 * 256 <= new < (128 + 25 * 12) * 256
 
 
 def test_oldest_mappings_are_evicted_first_when_paging_starts(pool, tmp_path):
