@@ -126,8 +126,10 @@ class AsyncSocketTransport(httpx.AsyncBaseTransport):
                     self._vet(plain.get_extra_info("socket"))
                 if is_tls:
                     step = "the handshake"
+                    _check_open(plain)
                     async with asyncio.timeout(timeout_s):
                         secured = await loop.start_tls(plain, connection, self._context, server_hostname=host)
+                    _check_open(plain)
                     connection.transport = cast("asyncio.Transport", secured)
             except BaseException:
                 plain.abort()
@@ -137,3 +139,9 @@ class AsyncSocketTransport(httpx.AsyncBaseTransport):
         except OSError as error:
             raise httpx.ConnectError(str(error)) from error
         return connection
+
+
+def _check_open(transport: asyncio.BaseTransport) -> None:
+    """On a closed connection, uvloop's `start_tls` logs a traceback and succeeds."""
+    if transport.is_closing():
+        raise ConnectionResetError("the server closed the connection before the handshake had ended")
