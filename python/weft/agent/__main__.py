@@ -16,7 +16,6 @@ if __name__ == "__main__":
     gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
 
 import click
-import uvloop
 
 from weft import config
 from weft.agent.certificate_watch import LOOK_S, CertificateWatch
@@ -120,8 +119,7 @@ def node(coordinator: str | None, replace: bool, remembered: bool, caps_socket: 
             if not replace:
                 servers.open_store()
             caps = stack.enter_context(contextlib.closing(LendingCaps(caps_socket))) if caps_socket else None
-            running = _run(settings, servers, gpus, caps, is_remembered=remembered, replaces=replace)
-            has_lost_data = uvloop.run(running)
+            has_lost_data = asyncio.run(_run(settings, servers, gpus, caps, is_remembered=remembered, replaces=replace))
     except WeftError as error:
         _remark(str(error))
         sys.exit(1)
