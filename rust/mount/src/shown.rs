@@ -146,7 +146,7 @@ impl Shown {
             gid: entry.group.unwrap_or(self.owner.1),
             rdev: 0,
             // `cp` and others write in steps of this size. For reading, such steps would fetch more than a program needs.
-            blksize: if size == 0 { REQUEST_BYTES_MAX } else { BLOCK_BYTES },
+            blksize: if size == 0 && kind == FileType::RegularFile { REQUEST_BYTES_MAX } else { BLOCK_BYTES },
             flags: 0,
         }
     }

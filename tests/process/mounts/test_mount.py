@@ -379,7 +379,7 @@ def test_only_an_empty_file_asks_for_large_steps(folder: Path) -> None:
     with file.open("wb") as opened:
         assert os.fstat(opened.fileno()).st_blksize == MIB
         opened.write(b"content")
-    assert file.stat().st_blksize == 4096
+    assert file.stat().st_blksize == file.parent.stat().st_blksize == 4096
     file.unlink()
 
 

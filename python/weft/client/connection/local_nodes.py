@@ -9,6 +9,7 @@ here, but the program that answers has to prove that it knows the cluster's secr
 import hashlib
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from msgspec import structs
@@ -32,7 +33,8 @@ def mark_local_node(node_id: str, port: int) -> socket.socket:
 
 def prefer_loopback(records: Mapping[str, RegisteredEndpoint]) -> dict[str, RegisteredEndpoint]:
     """The records, with loopback for nodes of this machine that announce an address that it does not have."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+    marked: set[str] = set()
+    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
         marked = {node_id for node_id, one in records.items() if not probe.connect_ex(_name(node_id, one.port))}
     return {
         node_id: structs.replace(one, host="127.0.0.1") if node_id in marked and not is_own_address(one.host) else one
