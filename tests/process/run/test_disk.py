@@ -306,10 +306,12 @@ def test_job_starts_while_its_coordinator_hangs(own_pool, folder):
     own_pool.lend("a", 64)
     stop(coordinator := own_pool.crew._children[0])
     try:
-        said = end(run(own_pool, folder, "--local 24MiB", "grow 64", "check"))
+        job = run(own_pool, folder, "--local 24MiB", "grow 64", "check")
+        # A quick job would end before its request has timed out.
+        wait_until(lambda: any("uses the local disk until its cluster answers" in line for line in job.lines))
+        end(job)
     finally:
         coordinator.process.send_signal(signal.SIGCONT)
-    assert "uses the local disk until its cluster answers" in said
 
 
 def test_job_starts_before_the_first_node_has_joined(own_pool, folder):
